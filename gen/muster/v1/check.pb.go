@@ -355,7 +355,7 @@ const (
 	CheckReason_CHECK_REASON_CERTIFICATE_EXPIRES CheckReason = 11
 	// A warning: some nodes fail, but they are fewer than the quorum.
 	CheckReason_CHECK_REASON_PARTIAL CheckReason = 12
-	// Unknown: the target fails, but so does the check that it depends on.
+	// Unknown: the target gives no answer, and the check that it depends on is Down.
 	CheckReason_CHECK_REASON_DEPENDENCY CheckReason = 13
 	// Unknown: no node has a current vote.
 	CheckReason_CHECK_REASON_NO_NODES CheckReason = 14
@@ -736,8 +736,8 @@ type CheckSpec struct {
 	Probe *CheckProbe `protobuf:"bytes,2,opt,name=probe,proto3" json:"probe,omitempty"`
 	// The nodes that probe a target.
 	From *CheckFrom `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	// A check of the same namespace. While all its targets are Down, the failing targets of this
-	// check are Unknown.
+	// A check of the same namespace. While all its targets are Down, its alert can replace those of
+	// this check, and a target that gives no answer is Unknown.
 	DependsOn string `protobuf:"bytes,4,opt,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	// If true, the check sends no notifications.
 	NoAlert bool `protobuf:"varint,5,opt,name=no_alert,json=noAlert,proto3" json:"no_alert,omitempty"`
@@ -4106,9 +4106,11 @@ type CheckMonth struct {
 	// The time during which it was paused, and a coordinator ran.
 	Paused *durationpb.Duration `protobuf:"bytes,4,opt,name=paused,proto3" json:"paused,omitempty"`
 	// The other time during which it was Unknown, or no coordinator ran.
-	Unknown       *durationpb.Duration `protobuf:"bytes,5,opt,name=unknown,proto3" json:"unknown,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unknown *durationpb.Duration `protobuf:"bytes,5,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// The part of unknown with the reason Dependency.
+	DependencyDown *durationpb.Duration `protobuf:"bytes,6,opt,name=dependency_down,json=dependencyDown,proto3" json:"dependency_down,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CheckMonth) Reset() {
@@ -4172,6 +4174,13 @@ func (x *CheckMonth) GetPaused() *durationpb.Duration {
 func (x *CheckMonth) GetUnknown() *durationpb.Duration {
 	if x != nil {
 		return x.Unknown
+	}
+	return nil
+}
+
+func (x *CheckMonth) GetDependencyDown() *durationpb.Duration {
+	if x != nil {
+		return x.DependencyDown
 	}
 	return nil
 }
@@ -4982,9 +4991,9 @@ type CheckReport struct {
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The check's name. A check that was deleted and created again has one report.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The annotation muster.dev/display-name, or empty.
+	// The annotation muster.dev/display-name at end_time, or empty.
 	DisplayName string `protobuf:"bytes,3,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
-	// Whether the check no longer exists.
+	// Whether the check was deleted in this month, and not created again in it.
 	Deleted bool `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The start of the time that the report covers: that of the month, or a later time from which the
 	// check has a history.
@@ -5020,8 +5029,11 @@ type CheckReport struct {
 	Outages []*Outage `protobuf:"bytes,17,rep,name=outages,proto3" json:"outages,omitempty"`
 	// Whether the list lacks outages. The other fields still count them.
 	OutagesIncomplete bool `protobuf:"varint,18,opt,name=outages_incomplete,json=outagesIncomplete,proto3" json:"outages_incomplete,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The part of excluded in which a target gave no answer while the check in spec.depends_on was
+	// Down. It is rounded up.
+	DependencyDown *durationpb.Duration `protobuf:"bytes,19,opt,name=dependency_down,json=dependencyDown,proto3" json:"dependency_down,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CheckReport) Reset() {
@@ -5178,6 +5190,13 @@ func (x *CheckReport) GetOutagesIncomplete() bool {
 		return x.OutagesIncomplete
 	}
 	return false
+}
+
+func (x *CheckReport) GetDependencyDown() *durationpb.Duration {
+	if x != nil {
+		return x.DependencyDown
+	}
+	return nil
 }
 
 // CheckPoint sums up the attempts of all nodes at a target in one interval. Errored attempts, and
@@ -6167,8 +6186,8 @@ type ListCheckReportsRequest struct {
 	Month string `protobuf:"bytes,1,opt,name=month,proto3" json:"month,omitempty"`
 	// The namespace. An empty string matches all namespaces.
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// A label selector in kubectl's syntax, at most 4 KiB. It sees a check's current labels, or the
-	// last ones of a deleted check.
+	// A label selector in kubectl's syntax, at most 4 KiB. It sees the last labels that a check had
+	// in the month.
 	LabelSelector string `protobuf:"bytes,3,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
 	// The number of reports per page: by default 500, at most 5000. A page also ends after about 2
 	// MiB.
@@ -7915,14 +7934,15 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xd3\x01\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\x97\x02\n" +
 	"\n" +
 	"CheckMonth\x12\x14\n" +
 	"\x05month\x18\x01 \x01(\x05R\x05month\x12\x18\n" +
 	"\aoutages\x18\x02 \x01(\x05R\aoutages\x12-\n" +
 	"\x04down\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04down\x121\n" +
 	"\x06paused\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06paused\x123\n" +
-	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\"\xfd\x06\n" +
+	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\x12B\n" +
+	"\x0fdependency_down\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x0edependencyDown\"\xfd\x06\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
@@ -8000,7 +8020,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0fprevious_target\x18\n" +
 	" \x01(\tR\x0epreviousTarget\x12\x12\n" +
 	"\x04node\x18\v \x01(\tR\x04node\x12\x1a\n" +
-	"\bworkload\x18\f \x01(\tR\bworkload\"\xaa\x06\n" +
+	"\bworkload\x18\f \x01(\tR\bworkload\"\xee\x06\n" +
 	"\vCheckReport\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
@@ -8021,7 +8041,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x11error_budget_left\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x0ferrorBudgetLeft\x12!\n" +
 	"\foutage_count\x18\x10 \x01(\x05R\voutageCount\x12+\n" +
 	"\aoutages\x18\x11 \x03(\v2\x11.muster.v1.OutageR\aoutages\x12-\n" +
-	"\x12outages_incomplete\x18\x12 \x01(\bR\x11outagesIncompleteB\t\n" +
+	"\x12outages_incomplete\x18\x12 \x01(\bR\x11outagesIncomplete\x12B\n" +
+	"\x0fdependency_down\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\x0edependencyDownB\t\n" +
 	"\a_uptime\"\x86\x02\n" +
 	"\n" +
 	"CheckPoint\x12.\n" +
@@ -8491,130 +8512,132 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	91,  // 91: muster.v1.CheckMonth.down:type_name -> google.protobuf.Duration
 	91,  // 92: muster.v1.CheckMonth.paused:type_name -> google.protobuf.Duration
 	91,  // 93: muster.v1.CheckMonth.unknown:type_name -> google.protobuf.Duration
-	93,  // 94: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	41,  // 95: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	42,  // 96: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	50,  // 97: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	93,  // 98: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	93,  // 99: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	93,  // 100: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	47,  // 101: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	45,  // 102: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
-	46,  // 103: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
-	43,  // 104: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
-	93,  // 105: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
-	91,  // 106: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
-	91,  // 107: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
-	91,  // 108: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
-	91,  // 109: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
-	91,  // 110: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
-	91,  // 111: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
-	91,  // 112: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
-	91,  // 113: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
-	93,  // 114: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	34,  // 115: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	93,  // 116: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 117: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	48,  // 118: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
-	49,  // 119: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
-	93,  // 120: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
-	93,  // 121: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 122: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
-	5,   // 123: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
-	93,  // 124: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 125: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
-	93,  // 126: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 127: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	91,  // 128: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	5,   // 129: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	93,  // 130: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 131: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
-	91,  // 132: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
-	91,  // 133: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
-	91,  // 134: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
-	91,  // 135: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
-	91,  // 136: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
-	91,  // 137: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
-	50,  // 138: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
-	93,  // 139: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	91,  // 140: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	91,  // 141: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	91,  // 142: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	34,  // 143: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	38,  // 144: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	91,  // 145: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	4,   // 146: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	91,  // 147: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	55,  // 148: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	40,  // 149: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	55,  // 150: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	95,  // 151: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	40,  // 152: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	44,  // 153: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	91,  // 154: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	91,  // 155: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	52,  // 156: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	55,  // 157: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	50,  // 158: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	51,  // 159: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
-	53,  // 160: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	53,  // 161: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	9,   // 162: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	53,  // 163: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 164: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	91,  // 165: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	91,  // 166: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
-	9,   // 167: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	54,  // 168: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	9,   // 169: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	54,  // 170: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	95,  // 171: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	9,   // 172: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	9,   // 173: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 174: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	96,  // 175: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 176: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 177: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	97,  // 178: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	96,  // 179: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 180: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	76,  // 181: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	78,  // 182: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	80,  // 183: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	82,  // 184: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	84,  // 185: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	86,  // 186: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	56,  // 187: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	58,  // 188: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	60,  // 189: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	62,  // 190: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	64,  // 191: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	66,  // 192: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
-	68,  // 193: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	70,  // 194: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	72,  // 195: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	74,  // 196: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	77,  // 197: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	79,  // 198: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	81,  // 199: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	83,  // 200: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	85,  // 201: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	87,  // 202: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	57,  // 203: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	59,  // 204: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	61,  // 205: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	63,  // 206: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	65,  // 207: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	67,  // 208: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
-	69,  // 209: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	71,  // 210: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	73,  // 211: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	75,  // 212: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	197, // [197:213] is the sub-list for method output_type
-	181, // [181:197] is the sub-list for method input_type
-	181, // [181:181] is the sub-list for extension type_name
-	181, // [181:181] is the sub-list for extension extendee
-	0,   // [0:181] is the sub-list for field type_name
+	91,  // 94: muster.v1.CheckMonth.dependency_down:type_name -> google.protobuf.Duration
+	93,  // 95: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	41,  // 96: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	42,  // 97: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	50,  // 98: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	93,  // 99: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	93,  // 100: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	93,  // 101: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	47,  // 102: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	45,  // 103: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
+	46,  // 104: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
+	43,  // 105: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
+	93,  // 106: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
+	91,  // 107: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
+	91,  // 108: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	91,  // 109: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	91,  // 110: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	91,  // 111: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	91,  // 112: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	91,  // 113: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	91,  // 114: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	93,  // 115: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	34,  // 116: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	93,  // 117: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 118: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	48,  // 119: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
+	49,  // 120: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
+	93,  // 121: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
+	93,  // 122: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 123: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
+	5,   // 124: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
+	93,  // 125: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 126: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
+	93,  // 127: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 128: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 129: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	5,   // 130: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	93,  // 131: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 132: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 133: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
+	91,  // 134: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
+	91,  // 135: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
+	91,  // 136: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
+	91,  // 137: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
+	91,  // 138: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
+	50,  // 139: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
+	91,  // 140: muster.v1.CheckReport.dependency_down:type_name -> google.protobuf.Duration
+	93,  // 141: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	91,  // 142: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	91,  // 143: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	91,  // 144: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	34,  // 145: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	38,  // 146: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	91,  // 147: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	4,   // 148: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	91,  // 149: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	55,  // 150: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	40,  // 151: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	55,  // 152: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	95,  // 153: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	40,  // 154: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	44,  // 155: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	91,  // 156: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	91,  // 157: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	52,  // 158: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	55,  // 159: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	50,  // 160: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	51,  // 161: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
+	53,  // 162: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	53,  // 163: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	9,   // 164: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	53,  // 165: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 166: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	91,  // 167: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	91,  // 168: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
+	9,   // 169: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	54,  // 170: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	9,   // 171: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	54,  // 172: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	95,  // 173: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	9,   // 174: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	9,   // 175: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 176: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	96,  // 177: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 178: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 179: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	97,  // 180: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	96,  // 181: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 182: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	76,  // 183: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	78,  // 184: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	80,  // 185: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	82,  // 186: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	84,  // 187: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	86,  // 188: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	56,  // 189: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	58,  // 190: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	60,  // 191: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	62,  // 192: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	64,  // 193: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	66,  // 194: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
+	68,  // 195: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	70,  // 196: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	72,  // 197: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	74,  // 198: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	77,  // 199: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	79,  // 200: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	81,  // 201: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	83,  // 202: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	85,  // 203: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	87,  // 204: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	57,  // 205: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	59,  // 206: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	61,  // 207: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	63,  // 208: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	65,  // 209: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	67,  // 210: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
+	69,  // 211: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	71,  // 212: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	73,  // 213: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	75,  // 214: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	199, // [199:215] is the sub-list for method output_type
+	183, // [183:199] is the sub-list for method input_type
+	183, // [183:183] is the sub-list for extension type_name
+	183, // [183:183] is the sub-list for extension extendee
+	0,   // [0:183] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

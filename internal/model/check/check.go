@@ -38,7 +38,8 @@ type Spec struct {
 	Probe   Probe
 	From    From
 	// DependsOn names another check in the same namespace. While all targets of that check are
-	// Down, the failing targets of this check get the verdict Unknown instead of Down.
+	// Down, its alert can replace those of this check, and a target that gives no answer is
+	// Unknown.
 	DependsOn string
 	// NoAlert turns off the check's notifications.
 	NoAlert bool

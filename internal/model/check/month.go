@@ -48,6 +48,7 @@ type MonthSummary struct {
 	Month                 Month
 	Outages               int32
 	Down, Paused, Unknown time.Duration
+	DependencyDown        time.Duration
 }
 
 func validateObjective(percent float64) validation.List {

@@ -850,6 +850,7 @@ func (c *decoding) pMusterv1CheckMonthToCheckMonthSummary(source *v11.CheckMonth
 		checkMonthSummary.Down = decodeDuration(context, (*source).Down)
 		checkMonthSummary.Paused = decodeDuration(context, (*source).Paused)
 		checkMonthSummary.Unknown = decodeDuration(context, (*source).Unknown)
+		checkMonthSummary.DependencyDown = decodeDuration(context, (*source).DependencyDown)
 	}
 	return checkMonthSummary
 }
@@ -2888,13 +2889,14 @@ func (c *encoding) checkJSONAssertionToPMusterv1JsonAssertion(source check.JSONA
 	musterv1JsonAssertion.AllowMissing = source.AllowMissing
 	return &musterv1JsonAssertion
 }
-func (c *encoding) checkMonthSummaryToPMusterv1CheckMonth(source check.MonthSummary) *v11.CheckMonth {
+func (c *encoding) checkMonth(source check.MonthSummary) *v11.CheckMonth {
 	var musterv1CheckMonth v11.CheckMonth
 	musterv1CheckMonth.Month = int32(source.Month)
 	musterv1CheckMonth.Outages = source.Outages
 	musterv1CheckMonth.Down = durationpb.New(source.Down)
 	musterv1CheckMonth.Paused = durationpb.New(source.Paused)
 	musterv1CheckMonth.Unknown = durationpb.New(source.Unknown)
+	musterv1CheckMonth.DependencyDown = unsetIfZero(source.DependencyDown)
 	return &musterv1CheckMonth
 }
 func (c *encoding) checkNodeVoteToPMusterv1NodeVote(source check.NodeVote) *v11.NodeVote {
@@ -5132,7 +5134,7 @@ func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 		if (*source).Months != nil {
 			musterv1TargetRecord.Months = make([]*v11.CheckMonth, len((*source).Months))
 			for m := 0; m < len((*source).Months); m++ {
-				musterv1TargetRecord.Months[m] = c.checkMonthSummaryToPMusterv1CheckMonth((*source).Months[m])
+				musterv1TargetRecord.Months[m] = c.checkMonth((*source).Months[m])
 			}
 		}
 		musterv1TargetRecord.MonthsSince = encodeTime((*source).MonthsSince)

@@ -200,6 +200,8 @@ type encoder interface {
 	// goverter:ignore History HistoryTime RecentOutcomes RecentSince
 	checkTarget(*check.TargetStatus) *musterv1.CheckTarget
 	targetRecord(*check.TargetRecord) *musterv1.TargetRecord
+	// goverter:map DependencyDown | unsetIfZero
+	checkMonth(check.MonthSummary) *musterv1.CheckMonth
 	// goverter:ignore Namespace Check Target Node Workload
 	outage(check.Outage) *musterv1.Outage
 	checkPoints([]check.Point) []*musterv1.CheckPoint
