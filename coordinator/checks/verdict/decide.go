@@ -33,7 +33,11 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	failuresSuffice := target.suffices((*voteState).fails)
 	passing := target.count((*voteState).passes)
 	failing := target.find((*voteState).fails)
-	dependency := t.dependencyOf(target.check, target.node)
+	// If the target answers a node, the way to it works. So its dependency is no excuse.
+	var dependency *checkState
+	if !target.has((*voteState).failsWithAnswer) {
+		dependency = t.dependencyOf(target.check, target.node)
+	}
 	target.undecided.update(failing != nil, now)
 	target.outvoted.update(failing != nil && passing > 0, now)
 	// This wait runs only while row 7 is reached, which starts it again.
@@ -42,9 +46,9 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		target.outvoted.total = 0
 	}
 
-	// Row 1: the target fails, but all targets of the check that it depends on are Down, so the
-	// target is not blamed. The same applies if the attempts have become errored (the nodes could
-	// not run them), because a broken uplink often cuts off the name servers too.
+	// Row 1: the target gives no answer, but all targets of the check that it depends on are Down,
+	// so the target is not blamed. The same applies if the attempts have become errored (the nodes
+	// could not run them), because a broken uplink often cuts off the name servers too.
 	becameErrored := passing == 0 && target.has((*voteState).errored) && !Unjudged(target.current())
 	hasProblem := failuresSuffice || becameErrored
 	if hasProblem && dependency != nil && dependency.down(target.node) {
@@ -54,7 +58,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	}
 
 	// Row 2: enough nodes fail to make the target Down. If the check depends on another check, a
-	// new outage first waits until that check has been probed again.
+	// new outage without an answer first waits until that check has been probed again.
 	if failuresSuffice {
 		if t.awaitDependency(target, dependency, now) {
 			return unchanged
@@ -194,8 +198,11 @@ func (t *Table) probeDependency(target *targetState, dependency *checkState, now
 	works := func(other *targetState) bool {
 		return other.count(lacksPass) < len(other.votes) && !other.suffices(lacksPass)
 	}
+	// No node can probe a push check, or a check whose attempts are errored. A wait for its pass
+	// would hide each outage that is shorter than Grace.
+	canBeProbed := func(other *targetState) bool { return other.count((*voteState).errored) < len(other.votes) }
 	others := dependency.targetsFor(target.node)
-	if slices.ContainsFunc(others, works) {
+	if slices.ContainsFunc(others, works) || !slices.ContainsFunc(others, canBeProbed) {
 		target.dependencyPassed = now
 		t.trigger(target, (*voteState).fails)
 		return

@@ -17,10 +17,11 @@
 //  2. paths.go requests traces for failing votes, with the rules of package paths. No step waits
 //     for them.
 //  3. decide.go concludes the verdict. The target is Down if a quorum fails, which is by default a
-//     majority that several zones confirm (quorum.go). A dependency that is Down makes it Unknown
-//     instead. While missing votes could still make it Down, it keeps its verdict for up to
-//     [Grace]. Otherwise it is Up or Warning if votes pass, and Unknown if none does. A push check
-//     has no votes, so push.go concludes its verdict with the rules of package push.
+//     majority that several zones confirm (quorum.go). If it gives no answer while its dependency
+//     is Down, it is Unknown instead. While missing votes could still make it Down, it keeps its
+//     verdict for up to [Grace]. Otherwise it is Up or Warning if votes pass, and Unknown if none
+//     does. A push check has no votes, so push.go concludes its verdict with the rules of package
+//     push.
 //  4. transition.go appends a new verdict to the target's past. Package uptime keeps that past, and
 //     explains how it becomes a month's uptime. If the verdict still waits for evidence, waits.go
 //     records for how long.

@@ -193,10 +193,11 @@ func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 		}
 		job.CheckDeadline(now)
 	}
-	if dependency := t.dependencyOf(target.check, noNode); job.Down() && dependency != nil && dependency.down(noNode) {
+	verdict, reason, message := job.Verdict(now)
+	dependency := t.dependencyOf(target.check, noNode)
+	if reason == check.ReasonLate && dependency != nil && dependency.down(noNode) {
 		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
 	}
-	verdict, reason, message := job.Verdict(now)
 	return conclusion{verdict, reason, message}
 }
 

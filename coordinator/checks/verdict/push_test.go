@@ -111,11 +111,11 @@ func TestTokenBelongsToTheOldestCheckAndThenToTheFirstName(t *testing.T) {
 	}
 }
 
-func TestOnlyAJobThatIsDownBlamesADependencyThatIsDown(t *testing.T) {
+func TestDependencyChangesNoVerdictOfAJobThatReports(t *testing.T) {
 	for _, c := range []struct {
 		jobFails, uplinkFails bool
 		want                  check.Reason
-	}{{true, true, check.ReasonDependency}, {true, false, check.ReasonExit}, {false, true, ""}} {
+	}{{true, true, check.ReasonExit}, {true, false, check.ReasonExit}, {false, true, ""}} {
 		table, now := New(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 		uplink, job := addPushCheck(table, "uplink", "", now), addPushCheck(table, "job", "uplink", now)
 		table.ObservePing(uplink, push.Ping{Time: now, Failed: c.uplinkFails}, now)

@@ -19,13 +19,14 @@ import (
 )
 
 // cast makes the nodes n1, n2 and so on vote on a target now. Each has one letter: Pass, Warn,
-// Fail, Timeout (which fails too), Errored, or "-" for no report.
+// Fail, Timeout or Status (which fail too), Errored, or "-" for no report.
 func (w *world) cast(id TargetID, letters string) {
 	attempts := map[rune]check.Attempt{
 		'P': {Outcome: spec.OutcomeSuccess},
 		'W': {Outcome: spec.OutcomeWarning, Reason: check.ReasonSlow},
 		'F': {Outcome: spec.OutcomeFailure, Reason: check.ReasonRefused},
 		'T': {Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout},
+		'S': {Outcome: spec.OutcomeFailure, Reason: check.ReasonStatus},
 		'E': {Outcome: spec.OutcomeErrored},
 	}
 	for i, letter := range letters {
@@ -264,7 +265,7 @@ func TestSilentDependencyDelaysAnOutageOnlyForTheGrace(t *testing.T) {
 	w.cast(idOf("web", 0), "FFF")
 	w.skip(Grace - time.Second)
 	w.want("web", check.Up, "")
-	w.skip(time.Second)
+	w.skip(1500 * time.Millisecond)
 	if since := w.want("web", check.Down, check.ReasonRefused).Since; !since.Equal(began) {
 		t.Errorf("Down since %v, want %v", since, began)
 	}

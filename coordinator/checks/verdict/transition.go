@@ -34,7 +34,8 @@ func (t *Table) applyConclusion(target *targetState, next conclusion, now time.T
 func (t *Table) transition(target *targetState, verdict check.Verdict, paused bool, now time.Time) {
 	was := target.current()
 	next := check.Transition{Time: now, Verdict: verdict, Reason: target.reason, Message: target.message, Paused: paused}
-	if verdict == check.Down && uptime.IsUp(was.Verdict) && paused == was.Paused {
+	hasFailed := verdict == check.Down || target.reason == check.ReasonDependency
+	if hasFailed && uptime.IsUp(was.Verdict) && paused == was.Paused {
 		next.Time = target.outageStart(now)
 	}
 	// A transition to Up keeps its votes only if it is a recovery. Most targets are Up from the
@@ -87,8 +88,9 @@ func (t *Table) undoTransition(target *targetState) {
 // nodes. The outage then begins now.
 func (t *targetState) outageStart(now time.Time) time.Time {
 	recent := now
-	if t.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency
-		recent = now.Add(-Grace)
+	if t.check.Spec.DependsOn != "" {
+		// The verdict may have waited for the dependency, until the first tick after Grace.
+		recent = now.Add(-2 * Grace)
 	}
 	if !t.has(func(vote *voteState) bool { return vote.fails() && !vote.changed.Before(recent) }) {
 		return now

@@ -107,6 +107,8 @@ func (v *voteState) warns() bool { return v.effective == check.VoteWarn }
 
 func (v *voteState) fails() bool { return v.effective == check.VoteFail }
 
+func (v *voteState) failsWithAnswer() bool { return v.fails() && v.cause.Answered() }
+
 func (v *voteState) flaky() bool { return v.warns() && v.cause.Reason == check.ReasonFlaky }
 
 func (v *voteState) errored() bool { return v.last != nil && v.last.Outcome == spec.OutcomeErrored }
