@@ -1492,11 +1492,14 @@ type DatabaseCheck struct {
 	// One SQL statement or one command of Redis that reads, up to 4 KiB. It has no variables. The
 	// default is "SELECT 1" or "GET muster".
 	Query string `protobuf:"bytes,2,opt,name=query,proto3" json:"query,omitempty"`
-	// The text that the first value of the result must have, up to 4 KiB. NULL equals no text. If it
-	// is unset, any result passes.
+	// The text that the first value of the result must have, up to 4 KiB. NULL equals no text.
 	Equals *string `protobuf:"bytes,3,opt,name=equals,proto3,oneof" json:"equals,omitempty"`
-	// If true, the connection must use TLS with a verified certificate. If false, it has no TLS.
-	Tls           bool `protobuf:"varint,4,opt,name=tls,proto3" json:"tls,omitempty"`
+	// If true, the connection must use TLS. If false, it has no TLS.
+	Tls bool `protobuf:"varint,4,opt,name=tls,proto3" json:"tls,omitempty"`
+	// Up to 32 assertions on the result of an SQL query, which is the document {"rows": [{COLUMN:
+	// VALUE}]}. Beyond 1,000 rows or 64 KiB, an attempt is errored if the rest could change its
+	// outcome. Without json and equals, any result passes.
+	Json          []*JsonAssertion `protobuf:"bytes,5,rep,name=json,proto3" json:"json,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1557,6 +1560,13 @@ func (x *DatabaseCheck) GetTls() bool {
 		return x.Tls
 	}
 	return false
+}
+
+func (x *DatabaseCheck) GetJson() []*JsonAssertion {
+	if x != nil {
+		return x.Json
+	}
+	return nil
 }
 
 // PushCheck says when a job must send a ping.
@@ -7687,12 +7697,13 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"auth_style\x18\x06 \x01(\x0e2\x14.muster.v1.AuthStyleR\tauthStyle\x1aA\n" +
 	"\x13EndpointParamsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x01\n" +
 	"\rDatabaseCheck\x12\x1a\n" +
 	"\bpassword\x18\x01 \x01(\tR\bpassword\x12\x14\n" +
 	"\x05query\x18\x02 \x01(\tR\x05query\x12\x1b\n" +
 	"\x06equals\x18\x03 \x01(\tH\x00R\x06equals\x88\x01\x01\x12\x10\n" +
-	"\x03tls\x18\x04 \x01(\bR\x03tlsB\t\n" +
+	"\x03tls\x18\x04 \x01(\bR\x03tls\x12,\n" +
+	"\x04json\x18\x05 \x03(\v2\x18.muster.v1.JsonAssertionR\x04jsonB\t\n" +
 	"\a_equals\"\xb0\x01\n" +
 	"\tPushCheck\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
@@ -8446,198 +8457,199 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	14,  // 25: muster.v1.HttpStep.extract:type_name -> muster.v1.Extraction
 	88,  // 26: muster.v1.OAuth2.endpoint_params:type_name -> muster.v1.OAuth2.EndpointParamsEntry
 	0,   // 27: muster.v1.OAuth2.auth_style:type_name -> muster.v1.AuthStyle
-	91,  // 28: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
-	89,  // 29: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
-	23,  // 30: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
-	25,  // 31: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
-	22,  // 32: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
-	22,  // 33: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
-	15,  // 34: muster.v1.HttpCheck.basic_auth:type_name -> muster.v1.BasicAuth
-	16,  // 35: muster.v1.HttpCheck.oauth2:type_name -> muster.v1.OAuth2
-	24,  // 36: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
-	27,  // 37: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
-	23,  // 38: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
-	32,  // 39: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
-	4,   // 40: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
-	5,   // 41: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	93,  // 42: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	91,  // 43: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	93,  // 44: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	93,  // 45: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	91,  // 46: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	93,  // 47: muster.v1.CheckStatus.uptime_start:type_name -> google.protobuf.Timestamp
-	91,  // 48: muster.v1.CheckStatus.measured:type_name -> google.protobuf.Duration
-	93,  // 49: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	91,  // 50: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	94,  // 51: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	5,   // 52: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	93,  // 53: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	36,  // 54: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	6,   // 55: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
-	35,  // 56: muster.v1.CheckAttempt.steps:type_name -> muster.v1.StepResult
-	91,  // 57: muster.v1.StepResult.duration:type_name -> google.protobuf.Duration
-	91,  // 58: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	91,  // 59: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	91,  // 60: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	91,  // 61: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	91,  // 62: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	7,   // 63: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	93,  // 64: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	34,  // 65: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	38,  // 66: muster.v1.NodeVote.path:type_name -> muster.v1.Path
-	93,  // 67: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
-	39,  // 68: muster.v1.Path.hops:type_name -> muster.v1.PathHop
-	91,  // 69: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
-	4,   // 70: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	5,   // 71: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	93,  // 72: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	37,  // 73: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	34,  // 74: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	44,  // 75: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	93,  // 76: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	93,  // 77: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	91,  // 78: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	94,  // 79: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	93,  // 80: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	93,  // 81: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	93,  // 82: muster.v1.CheckTarget.uptime_start:type_name -> google.protobuf.Timestamp
-	91,  // 83: muster.v1.CheckTarget.measured:type_name -> google.protobuf.Duration
-	93,  // 84: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	4,   // 85: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	5,   // 86: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	37,  // 87: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	93,  // 88: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	91,  // 89: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	91,  // 90: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	91,  // 91: muster.v1.CheckMonth.down:type_name -> google.protobuf.Duration
-	91,  // 92: muster.v1.CheckMonth.paused:type_name -> google.protobuf.Duration
-	91,  // 93: muster.v1.CheckMonth.unknown:type_name -> google.protobuf.Duration
-	91,  // 94: muster.v1.CheckMonth.dependency_down:type_name -> google.protobuf.Duration
-	93,  // 95: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	41,  // 96: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	42,  // 97: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	50,  // 98: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	93,  // 99: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	93,  // 100: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	93,  // 101: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	47,  // 102: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	45,  // 103: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
-	46,  // 104: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
-	43,  // 105: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
-	93,  // 106: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
-	91,  // 107: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
-	91,  // 108: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
-	91,  // 109: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
-	91,  // 110: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
-	91,  // 111: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
-	91,  // 112: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
-	91,  // 113: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
-	91,  // 114: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
-	93,  // 115: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	34,  // 116: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	93,  // 117: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 118: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	48,  // 119: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
-	49,  // 120: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
-	93,  // 121: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
-	93,  // 122: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 123: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
-	5,   // 124: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
-	93,  // 125: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 126: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
-	93,  // 127: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 128: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	91,  // 129: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	5,   // 130: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	93,  // 131: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
-	93,  // 132: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
-	91,  // 133: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
-	91,  // 134: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
-	91,  // 135: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
-	91,  // 136: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
-	91,  // 137: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
-	91,  // 138: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
-	50,  // 139: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
-	91,  // 140: muster.v1.CheckReport.dependency_down:type_name -> google.protobuf.Duration
-	93,  // 141: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	91,  // 142: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	91,  // 143: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	91,  // 144: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	34,  // 145: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	38,  // 146: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	91,  // 147: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	4,   // 148: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	91,  // 149: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	55,  // 150: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	40,  // 151: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	55,  // 152: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	95,  // 153: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	40,  // 154: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	44,  // 155: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	91,  // 156: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	91,  // 157: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	52,  // 158: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	55,  // 159: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	50,  // 160: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	51,  // 161: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
-	53,  // 162: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	53,  // 163: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	9,   // 164: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	53,  // 165: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 166: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	91,  // 167: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	91,  // 168: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
-	9,   // 169: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	54,  // 170: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	9,   // 171: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	54,  // 172: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	95,  // 173: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	9,   // 174: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	9,   // 175: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 176: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	96,  // 177: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 178: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 179: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	97,  // 180: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	96,  // 181: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 182: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	76,  // 183: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	78,  // 184: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	80,  // 185: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	82,  // 186: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	84,  // 187: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	86,  // 188: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	56,  // 189: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	58,  // 190: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	60,  // 191: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	62,  // 192: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	64,  // 193: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	66,  // 194: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
-	68,  // 195: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	70,  // 196: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	72,  // 197: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	74,  // 198: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	77,  // 199: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	79,  // 200: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	81,  // 201: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	83,  // 202: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	85,  // 203: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	87,  // 204: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	57,  // 205: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	59,  // 206: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	61,  // 207: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	63,  // 208: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	65,  // 209: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	67,  // 210: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
-	69,  // 211: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	71,  // 212: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	73,  // 213: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	75,  // 214: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	199, // [199:215] is the sub-list for method output_type
-	183, // [183:199] is the sub-list for method input_type
-	183, // [183:183] is the sub-list for extension type_name
-	183, // [183:183] is the sub-list for extension extendee
-	0,   // [0:183] is the sub-list for field type_name
+	25,  // 28: muster.v1.DatabaseCheck.json:type_name -> muster.v1.JsonAssertion
+	91,  // 29: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	89,  // 30: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	23,  // 31: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
+	25,  // 32: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
+	22,  // 33: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
+	22,  // 34: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
+	15,  // 35: muster.v1.HttpCheck.basic_auth:type_name -> muster.v1.BasicAuth
+	16,  // 36: muster.v1.HttpCheck.oauth2:type_name -> muster.v1.OAuth2
+	24,  // 37: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
+	27,  // 38: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
+	23,  // 39: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
+	32,  // 40: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
+	4,   // 41: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
+	5,   // 42: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
+	93,  // 43: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	91,  // 44: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	93,  // 45: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	93,  // 46: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	91,  // 47: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	93,  // 48: muster.v1.CheckStatus.uptime_start:type_name -> google.protobuf.Timestamp
+	91,  // 49: muster.v1.CheckStatus.measured:type_name -> google.protobuf.Duration
+	93,  // 50: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	91,  // 51: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	94,  // 52: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	5,   // 53: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	93,  // 54: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	36,  // 55: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	6,   // 56: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
+	35,  // 57: muster.v1.CheckAttempt.steps:type_name -> muster.v1.StepResult
+	91,  // 58: muster.v1.StepResult.duration:type_name -> google.protobuf.Duration
+	91,  // 59: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	91,  // 60: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	91,  // 61: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	91,  // 62: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	91,  // 63: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	7,   // 64: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	93,  // 65: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	34,  // 66: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	38,  // 67: muster.v1.NodeVote.path:type_name -> muster.v1.Path
+	93,  // 68: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	39,  // 69: muster.v1.Path.hops:type_name -> muster.v1.PathHop
+	91,  // 70: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	4,   // 71: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	5,   // 72: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	93,  // 73: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	37,  // 74: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	34,  // 75: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	44,  // 76: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	93,  // 77: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	93,  // 78: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	91,  // 79: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	94,  // 80: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	93,  // 81: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	93,  // 82: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	93,  // 83: muster.v1.CheckTarget.uptime_start:type_name -> google.protobuf.Timestamp
+	91,  // 84: muster.v1.CheckTarget.measured:type_name -> google.protobuf.Duration
+	93,  // 85: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	4,   // 86: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	5,   // 87: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	37,  // 88: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	93,  // 89: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	91,  // 90: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	91,  // 91: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	91,  // 92: muster.v1.CheckMonth.down:type_name -> google.protobuf.Duration
+	91,  // 93: muster.v1.CheckMonth.paused:type_name -> google.protobuf.Duration
+	91,  // 94: muster.v1.CheckMonth.unknown:type_name -> google.protobuf.Duration
+	91,  // 95: muster.v1.CheckMonth.dependency_down:type_name -> google.protobuf.Duration
+	93,  // 96: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	41,  // 97: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	42,  // 98: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	50,  // 99: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	93,  // 100: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	93,  // 101: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	93,  // 102: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	47,  // 103: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	45,  // 104: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
+	46,  // 105: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
+	43,  // 106: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
+	93,  // 107: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
+	91,  // 108: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
+	91,  // 109: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	91,  // 110: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	91,  // 111: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	91,  // 112: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	91,  // 113: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	91,  // 114: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	91,  // 115: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	93,  // 116: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	34,  // 117: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	93,  // 118: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 119: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	48,  // 120: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
+	49,  // 121: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
+	93,  // 122: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
+	93,  // 123: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 124: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
+	5,   // 125: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
+	93,  // 126: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 127: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
+	93,  // 128: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 129: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 130: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	5,   // 131: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	93,  // 132: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 133: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 134: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
+	91,  // 135: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
+	91,  // 136: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
+	91,  // 137: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
+	91,  // 138: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
+	91,  // 139: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
+	50,  // 140: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
+	91,  // 141: muster.v1.CheckReport.dependency_down:type_name -> google.protobuf.Duration
+	93,  // 142: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	91,  // 143: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	91,  // 144: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	91,  // 145: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	34,  // 146: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	38,  // 147: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	91,  // 148: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	4,   // 149: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	91,  // 150: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	55,  // 151: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	40,  // 152: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	55,  // 153: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	95,  // 154: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	40,  // 155: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	44,  // 156: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	91,  // 157: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	91,  // 158: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	52,  // 159: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	55,  // 160: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	50,  // 161: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	51,  // 162: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
+	53,  // 163: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	53,  // 164: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	9,   // 165: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	53,  // 166: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 167: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	91,  // 168: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	91,  // 169: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
+	9,   // 170: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	54,  // 171: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	9,   // 172: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	54,  // 173: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	95,  // 174: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	9,   // 175: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	9,   // 176: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 177: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	96,  // 178: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 179: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 180: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	97,  // 181: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	96,  // 182: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 183: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	76,  // 184: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	78,  // 185: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	80,  // 186: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	82,  // 187: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	84,  // 188: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	86,  // 189: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	56,  // 190: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	58,  // 191: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	60,  // 192: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	62,  // 193: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	64,  // 194: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	66,  // 195: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
+	68,  // 196: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	70,  // 197: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	72,  // 198: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	74,  // 199: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	77,  // 200: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	79,  // 201: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	81,  // 202: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	83,  // 203: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	85,  // 204: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	87,  // 205: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	57,  // 206: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	59,  // 207: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	61,  // 208: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	63,  // 209: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	65,  // 210: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	67,  // 211: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
+	69,  // 212: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	71,  // 213: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	73,  // 214: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	75,  // 215: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	200, // [200:216] is the sub-list for method output_type
+	184, // [184:200] is the sub-list for method input_type
+	184, // [184:184] is the sub-list for extension type_name
+	184, // [184:184] is the sub-list for extension extendee
+	0,   // [0:184] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

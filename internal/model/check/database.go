@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
@@ -34,12 +35,24 @@ type Database struct {
 	// Password may use variables. Query can't. An empty Query means "SELECT 1", or "GET muster" for
 	// Redis.
 	Password, Query string
-	// Equals is the text that the first value of the result must have. If it is nil, any result
-	// passes.
+	// Equals is the text that the first value of the result must have, or nil.
 	Equals *string
-	// TLS is true if the connection must use TLS with a verified certificate. Otherwise, the
+	// JSON judges the result of an SQL query as the document {"rows": [{COLUMN: VALUE}]}. Without
+	// JSON and Equals, any result passes.
+	JSON []JSONAssertion
+	// TLS is true if the connection must use TLS, which Probe.TLS configures. Otherwise, the
 	// connection has no TLS.
 	TLS bool
+}
+
+func (d *Database) hasAssertion() bool { return d.Equals != nil || len(d.JSON) > 0 }
+
+// needsLogin reports whether d is set and has a setting that applies after the TLS handshake.
+func (d *Database) needsLogin() bool {
+	if d == nil {
+		return false
+	}
+	return d.Password != "" || d.Query != "" || d.hasAssertion()
 }
 
 // requiresTLS reports whether d is set and has TLS.
@@ -82,7 +95,7 @@ func validateDatabase(at string, p *Probe) validation.List {
 	if d.Equals != nil {
 		errs = append(errs, validateShortText(at+".equals", *d.Equals)...)
 	}
-	return errs
+	return append(errs, validateItems(at+".json", d.JSON, validateJSONAssertion)...)
 }
 
 func validateDatabaseText(at, text string) validation.List {
@@ -96,29 +109,52 @@ func validateDatabaseText(at, text string) validation.List {
 // validateDatabaseCheck validates how the settings of a check of databases fit its targets and its
 // tlsConfig.
 func validateDatabaseCheck(s *Spec) validation.List {
-	p := &s.Probe
+	d := cmp.Or(s.Probe.Database, &Database{})
 	var errs validation.List
-	switch {
-	case p.TLS == nil:
-	case p.TLS.InsecureSkipVerify:
-		errs.Add("spec.tlsConfig", validation.Forbidden, nil,
-			"the certificate of a database is always verified: in place of insecureSkipVerify, give its CA in tlsConfig.secretName")
-	case !p.Database.requiresTLS():
+	if s.Probe.TLS != nil && !d.TLS {
 		errs.Add("spec.tlsConfig", validation.Forbidden, nil, "it needs database.tls: true")
 	}
-	if p.Database == nil || p.Database.Query == "" {
+	if len(d.JSON) > 0 && s.hasScheme(SchemeRedis) {
+		errs.Add("spec.database.json", validation.Forbidden, nil, "it judges only results of SQL: for redis://, use database.equals")
+	}
+	if d.Query == "" {
 		return errs
 	}
+	needsAssertion := false
 	for _, scheme := range databaseProtocol.schemes {
-		hasScheme := func(url string) bool { return strings.HasPrefix(strings.ToLower(url), scheme.name+":") }
-		if !slices.ContainsFunc(s.Targets, hasScheme) {
+		if !s.hasScheme(scheme.name) {
 			continue
 		}
-		if err := checkQuery(scheme.name, p.Database.Query); err != nil {
+		if err := checkQuery(scheme.name, d.Query); err != nil {
 			errs.Add("spec.database.query", validation.Invalid, nil, fmt.Sprintf("for %s://, it %v", scheme.name, err))
+		} else if asksForValue(scheme.name, d.Query) {
+			needsAssertion = true
 		}
 	}
+	if needsAssertion && !d.hasAssertion() {
+		errs.Warn("spec.database.query", "any result passes, even false, 0 or no row: set database.equals, or database.json for SQL")
+	}
 	return errs
+}
+
+// hasScheme reports whether a target has the URL scheme.
+func (s *Spec) hasScheme(name string) bool {
+	return slices.ContainsFunc(s.Targets, func(url string) bool { return strings.HasPrefix(strings.ToLower(url), name+":") })
+}
+
+var (
+	// accessTest matches an SQL statement that only tests access, such as "SELECT 1 FROM orders".
+	accessTest = regexp.MustCompile(`(?i)^\s*select\s+(\d+|\*)(\s+from\s+\S+)?(\s+limit\s+\d+)?[\s;]*$`)
+	// redisQuestion matches a command of Redis whose reply means yes or no.
+	redisQuestion = regexp.MustCompile(`(?i)^\s*(exists|hexists|sismember)\s`)
+)
+
+// asksForValue reports whether the author of a query probably expects a certain result.
+func asksForValue(scheme, query string) bool {
+	if scheme == SchemeRedis {
+		return redisQuestion.MatchString(query)
+	}
+	return !accessTest.MatchString(skipComments(query))
 }
 
 var (

@@ -190,6 +190,10 @@ func validateSettings(handler spec.CheckHandler, p *Probe) validation.List {
 	if p.TLS.ServerName != "" {
 		errs.Syntax("spec.tlsConfig.serverName", p.TLS.ServerName, checkHost)
 	}
+	if p.TLS.InsecureSkipVerify && p.sendsPassword() {
+		errs.Warn("spec.tlsConfig.insecureSkipVerify",
+			"a false server could read the password or token that the check sends: prefer the server's CA in tlsConfig.secretName")
+	}
 	return errs
 }
 
@@ -201,13 +205,14 @@ func validateCertificateOnly(s *Spec) validation.List {
 	steps := cmp.Or(p.TCP, &TCP{}).QueryResponse
 	start := slices.IndexFunc(steps, func(step QueryResponse) bool { return step.StartTLS })
 	var errs validation.List
-	if httpProtocol.hasSettings(p) || p.WebSocket != nil || p.GRPC != nil || start < len(steps)-1 {
+	if httpProtocol.hasSettings(p) || p.WebSocket != nil || p.GRPC != nil || p.Database.needsLogin() || start < len(steps)-1 {
 		errs.Add(at, validation.Forbidden, nil,
-			"the attempt ends with the handshake: remove the settings for requests, responses and later steps")
+			"the attempt ends with the handshake: remove the settings for logins, requests, responses and later steps")
 	}
+	startsTLSLater := start >= 0 || p.Database.requiresTLS()
 	for _, url := range s.Targets {
-		if t, _ := ParseTarget(url); t.TLS == (start >= 0) {
-			errs.Add(at, validation.Forbidden, nil, "each target needs either a scheme with TLS or a step with starttls")
+		if t, _ := ParseTarget(url); t.TLS == startsTLSLater {
+			errs.Add(at, validation.Forbidden, nil, "each target needs either a scheme with TLS, a step with starttls, or database.tls")
 			return errs
 		}
 	}

@@ -28,9 +28,20 @@ func (p *Probe) extracts() bool {
 // so if the probe uses a Secret, extracts a value or logs in. The results of such a probe show no
 // text from a server.
 func (p *Probe) IsConfidential() bool {
-	logsIn := p.Database != nil && p.Database.Password != ""
-	logsIn = logsIn || slices.ContainsFunc(p.requests(), (*HTTP).hasLogin)
-	return logsIn || p.extracts() || len(p.SecretKeys()) > 0
+	return p.logsIn() || p.extracts() || len(p.SecretKeys()) > 0
+}
+
+func (p *Probe) logsIn() bool {
+	hasDatabasePassword := p.Database != nil && p.Database.Password != ""
+	return hasDatabasePassword || slices.ContainsFunc(p.requests(), (*HTTP).hasLogin)
+}
+
+// sendsPassword reports whether the probe logs in, or sends a value of a Secret. The key of a
+// client certificate never leaves the node.
+func (p *Probe) sendsPassword() bool {
+	withoutTLS := *p
+	withoutTLS.TLS = nil
+	return p.logsIn() || len(withoutTLS.SecretKeys()) > 0
 }
 
 // Segment is a part of a text. It is either literal text, or the name of a variable.

@@ -38,6 +38,13 @@ func (c *Check) NewestSetting() (NewSetting, bool) {
 			}
 		}
 	}
+	database := c.Spec.Probe.Database
+	if database != nil && len(database.JSON) > 0 {
+		return NewSetting{Path: "spec.database.json", Version: 3, Capability: spec.CapabilityDatabaseSettings}, true
+	}
+	if tls := c.Spec.Probe.TLS; database != nil && tls != nil && tls.CertificateOnly {
+		return NewSetting{Path: "spec.tlsConfig.certificateOnly", Version: 3, Capability: spec.CapabilityDatabaseSettings}, true
+	}
 	return NewSetting{}, false
 }
 

@@ -53,3 +53,11 @@ func TestEachSettingNeedsItsStoredVersion(t *testing.T) {
 	})
 	storedtest.Equal(t, "versions.txt", lines)
 }
+
+// An agent of 0.1.0 would take the end of the handshake for a failed login.
+func TestCertificateOnlyNeedsANewerAgentForADatabase(t *testing.T) {
+	check := Check{Spec: Spec{Probe: Probe{TLS: &TLS{CertificateOnly: true}, Database: &Database{TLS: true}}}}
+	if got := check.NeededVersion(); got != 3 {
+		t.Errorf("got the version %d, want 3", got)
+	}
+}

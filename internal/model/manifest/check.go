@@ -66,6 +66,7 @@ func mapCheckProbe(m *Mapper, p *check.Probe) {
 		m.Field("password", &d.Password)
 		m.Field("query", &d.Query)
 		m.operand("equals", &d.Equals)
+		List(m, "json", &d.JSON, mapJSONAssertion)
 		m.Field("tls", &d.TLS)
 	})
 	Optional(m, "websocket", &p.WebSocket, func(m *Mapper, w *check.WebSocket) {
@@ -309,6 +310,9 @@ func validateCheck(c *check.Check) []validation.FieldError {
 				})
 			}
 		}
+	}
+	if database := c.Spec.Probe.Database; database != nil {
+		errs = append(errs, validateJSONAssertions("spec.database", database.JSON)...)
 	}
 	return append(errs, validateJSONAssertions("spec.http", c.Spec.Probe.HTTP.WithDefaults().JSON)...)
 }

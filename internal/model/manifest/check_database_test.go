@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestDatabaseChecksAreValidated(t *testing.T) {
@@ -56,9 +58,14 @@ func TestDatabaseChecksAreValidated(t *testing.T) {
 		{`targets: ["mysql://u@a", "REDIS://a"], database: {query: SELECT 1}`, query},
 		{at("redis://a") + `, database: {password: $(A), tls: true}, tlsConfig: {secretName: a}` + env, ""},
 		{at("redis://a") + `, database: {password: $(B)}` + env, "spec.database.password"},
-		{at("redis://a") + `, database: {tls: true}, tlsConfig: {insecureSkipVerify: true}`, "spec.tlsConfig"},
+		{at("redis://a") + `, database: {tls: true}, tlsConfig: {insecureSkipVerify: true}`, ""},
 		{at("redis://a") + `, tlsConfig: {secretName: a}`, "spec.tlsConfig"},
-		{at("redis://a") + `, database: {tls: true}, tlsConfig: {certificateOnly: true}`, "spec.tlsConfig.certificateOnly"},
+		{at("redis://a") + `, database: {tls: true}, tlsConfig: {certificateOnly: true}`, ""},
+		{at("redis://a") + `, database: {tls: true, query: PING}, tlsConfig: {certificateOnly: true}`, "spec.tlsConfig.certificateOnly"},
+		{at("mysql://u@a") + `, database: {equals: 1, json: [{path: .rows, length: {equals: 1}}]}`, ""},
+		{at("mysql://u@a") + `, database: {json: [{path: ".rows[]"}]}`, "spec.database.json[0].path"},
+		{at("mysql://u@a") + `, database: {password: $(A), json: [{path: .rows, equals: $(A)}]}` + env, "spec.database.json[0].equals"},
+		{at("redis://a") + `, database: {json: [{path: .rows}]}`, "spec.database.json"},
 		{at("tcp://a:1") + `, database: {}`, "spec.database"},
 	} {
 		objects, err := Decode([]byte("{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {"+tc.fields+"}}"), "f", Options{})
@@ -67,10 +74,47 @@ func TestDatabaseChecksAreValidated(t *testing.T) {
 		}
 		got := ""
 		for _, e := range objects[0].Errors {
-			got += e.Path
+			if !e.Warning {
+				got += e.Path
+			}
 		}
 		if got != tc.want || strings.Contains(fmt.Sprint(objects[0].Errors), "hunter2") {
 			t.Errorf("%s: got %v, want the field %q", tc.fields, objects[0].Errors, tc.want)
+		}
+	}
+}
+
+func TestExposedPasswordsAndUnjudgedResultsGetAWarning(t *testing.T) {
+	const (
+		exposed  = "a false server could read the password"
+		unjudged = "any result passes"
+		sql      = `targets: ["mysql://u@a", "postgres://u@a"], `
+		insecure = `, tlsConfig: {insecureSkipVerify: true, secretName: client}`
+		env      = `, env: [{name: A, valueFrom: {secretKeyRef: {name: a, key: a}}}]`
+	)
+	for _, tc := range []struct{ fields, want string }{
+		{sql + `database: {tls: true, password: $(A)}` + env + insecure, exposed},
+		{sql + `database: {tls: true, password: $(A)}` + env, ""},
+		{sql + `database: {tls: true}` + insecure, ""},
+		{`targets: ["redis://a"], database: {tls: true, password: $(A)}` + env + insecure, exposed},
+		{`targets: ["https://a"], http: {basicAuth: {username: u, password: $(A)}}` + env + insecure, exposed},
+		{`targets: ["tls://a:1"], tcp: {queryResponse: [{send: PASS $(A)}]}` + env + insecure, exposed},
+		{sql + `database: {query: SELECT count(*) > 100 FROM orders}`, unjudged},
+		{sql + `database: {query: SELECT 1 FROM orders WHERE paid}`, unjudged},
+		{sql + `database: {query: SHOW REPLICA STATUS}`, unjudged},
+		{sql + `database: {query: SHOW REPLICA STATUS, json: [{path: ".rows[0]"}]}`, ""},
+		{sql + `database: {query: SELECT 1 > 2, equals: 1}`, ""},
+		{sql + `database: {query: select 1 from orders limit 1;}`, ""},
+		{`targets: ["redis://a"], database: {query: EXISTS a}`, unjudged},
+		{`targets: ["redis://a"], database: {query: PING}`, ""},
+	} {
+		objects, err := Decode([]byte("{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, spec: {"+tc.fields+"}}"), "f", Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, errs := validation.SplitWarnings(objects[0].Errors)
+		if len(errs) > 0 || len(got) != min(1, len(tc.want)) || !strings.Contains(fmt.Sprint(got), tc.want) {
+			t.Errorf("%s: got %v, want %q", tc.fields, objects[0].Errors, tc.want)
 		}
 	}
 }

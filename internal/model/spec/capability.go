@@ -14,6 +14,9 @@ const (
 	CapabilityCookies Capability = 2
 	// CapabilityExitCodes adds the setting exec.exitCodes of checks.
 	CapabilityExitCodes Capability = 2
+	// CapabilityDatabaseSettings adds database.json and tlsConfig.certificateOnly to checks of
+	// databases.
+	CapabilityDatabaseSettings Capability = 2
 	// CapabilityEphemeralNodes adds ephemeral tokens for the role node.
 	CapabilityEphemeralNodes Capability = 2
 	// OwnCapability is the number of this build.

@@ -1109,6 +1109,12 @@ func (c *decoding) pMusterv1DatabaseCheckToPCheckDatabase(source *v11.DatabaseCh
 		checkDatabase.Password = (*source).Password
 		checkDatabase.Query = (*source).Query
 		checkDatabase.Equals = (*source).Equals
+		if (*source).Json != nil {
+			checkDatabase.JSON = make([]check.JSONAssertion, len((*source).Json))
+			for i := 0; i < len((*source).Json); i++ {
+				checkDatabase.JSON[i] = c.pMusterv1JsonAssertionToCheckJSONAssertion((*source).Json[i])
+			}
+		}
 		checkDatabase.TLS = (*source).Tls
 		pCheckDatabase = &checkDatabase
 	}
@@ -3843,6 +3849,12 @@ func (c *encoding) pCheckDatabaseToPMusterv1DatabaseCheck(source *check.Database
 		musterv1DatabaseCheck.Query = (*source).Query
 		musterv1DatabaseCheck.Equals = (*source).Equals
 		musterv1DatabaseCheck.Tls = (*source).TLS
+		if (*source).JSON != nil {
+			musterv1DatabaseCheck.Json = make([]*v11.JsonAssertion, len((*source).JSON))
+			for i := 0; i < len((*source).JSON); i++ {
+				musterv1DatabaseCheck.Json[i] = c.checkJSONAssertionToPMusterv1JsonAssertion((*source).JSON[i])
+			}
+		}
 		pMusterv1DatabaseCheck = &musterv1DatabaseCheck
 	}
 	return pMusterv1DatabaseCheck
