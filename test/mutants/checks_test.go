@@ -33,7 +33,11 @@ var checkMutants = []mutant{
 	// A node becomes suspect although it agrees about most targets.
 	{"verdicts", "coordinator/checks/verdict/suspect.go", `node.agreed += node.idleVotes`, ``},
 	// A lost node gives an alert about its pairs.
-	{"alerts", "coordinator/alert/rules/target.go", `rule == unknownRule && c.ownNodeIsAway(target)`, `false`},
+	{"alerts", "coordinator/alert/rules/cover.go", `return []reach{nodeReach}, nil`, `return nil, nil`},
+	// A drain holds back only the alerts about missing votes.
+	{"cover", "coordinator/alert/rules/target.go", `case c.isDrained(target):`, `case rule == unknownRule && c.isDrained(target):`},
+	// A target gets no time to recover after its dependency.
+	{"cover", "coordinator/alert/rules/cover.go", `dependency.Recovered.Add(catchUp)`, `dependency.Recovered`},
 	// The pairs of a suspect node lose their only vote.
 	{"verdicts", "coordinator/checks/verdict/vote.go", `v.node.Suspect() && !v.ofPair`, `v.node.Suspect()`},
 	// A failure counts as the first success toward successThreshold.

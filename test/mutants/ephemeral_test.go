@@ -31,5 +31,5 @@ var ephemeralMutants = []mutant{
 	// A scale-in freezes failover, or raises an alert.
 	{"ephemeral", "coordinator/failover/freeze.go", `s.Retiring && `, `false && `},
 	{"ephemeral", "coordinator/failover/reconnect.go", `case s.Retiring:`, ``},
-	{"ephemeral", "coordinator/alert/facts/drains.go", `drains[record.Key.Name] = rules.Retiring`, ``},
+	{"ephemeral", "coordinator/alert/facts/drains.go", `retiring[record.Key.Name] = true`, ``},
 }

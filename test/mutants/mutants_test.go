@@ -145,7 +145,7 @@ func (m *mutant) testedBy() string {
 		return "test/workloads"
 	}
 	// The tests that run these rules together with a table of verdicts are in the parent package.
-	if filepath.Dir(m.file) == "coordinator/alert/rules" {
+	if filepath.Dir(m.file) == "coordinator/alert/rules" && m.rule != "cover" {
 		return "coordinator/alert"
 	}
 	return filepath.Dir(m.file)

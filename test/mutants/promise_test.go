@@ -35,7 +35,7 @@ var promiseMutants = []mutant{
 		`for other := range c.table.Unwell() { if rule == unknownRule && c.names(other, ChecksUnknown) { decided = covered } }
 		if decided == begins {`},
 	// A dependency without an alert silences its dependents.
-	{"promise", "coordinator/alert/rules/target.go", `len(target.Dependencies) > 0 &&`,
+	{"promise", "coordinator/alert/rules/target.go", `c.rootCauseIsDown(target) &&`,
 		`false &&`},
 	// A silence stops no message.
 	{"promise", "coordinator/alert/queue.go", `|| r.withholds(q) {`, `{`},

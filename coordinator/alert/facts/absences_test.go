@@ -105,3 +105,16 @@ func TestShortAbsencesAreQuietDuringADrainAndForAMutedNode(t *testing.T) {
 		f.expect(time.Second, "-NodeFlapping", "turned off")
 	})
 }
+
+func TestTheWarningAboutANodeDoesNotCoverTheOutageOfAWorkload(t *testing.T) {
+	inCluster(t, "", func(f *fixture) {
+		node := machine{setAway: func(f *fixture, away bool) {
+			f.setLost("n1", away)
+			f.setPod("web-1", "n1", map[bool]spec.PodStatus{true: unready, false: ready}[away])
+		}}
+		node.blip(f, 4, 30*time.Second, time.Minute)
+		f.expect(0, "+NodeFlapping")
+		node.blip(f, 2, 30*time.Second, time.Minute)
+		f.expect(0, "+WorkloadUnavailable", "severity:critical")
+	})
+}

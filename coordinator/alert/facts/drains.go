@@ -9,16 +9,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// drainsAt returns the drains that have not ended at the given time, and the retiring nodes. It
+// drainsAt returns the drains that have not ended at the given time. It
 // includes the nodes whose alerts are turned off, because their drains still cover their
 // coordinators.
 func drainsAt(view *store.View, now time.Time) rules.Drains {
 	drains := rules.Drains{}
-	for record := range view.All(store.NodeInfo) {
-		if node := (fleet.Node{Info: record.Value.(*spec.NodeInfo)}); node.Retiring() {
-			drains[record.Key.Name] = rules.Retiring
-		}
-	}
 	for record := range view.All(store.Nodes) {
 		if node := record.Value.(*spec.Node); !node.Unschedulable || !now.Before(node.DrainEndTime) {
 			continue
@@ -29,4 +24,15 @@ func drainsAt(view *store.View, now time.Time) rules.Drains {
 		}
 	}
 	return drains
+}
+
+// retiringNodes returns the value for rules.ClusterFacts.Retiring.
+func retiringNodes(view *store.View) map[string]bool {
+	retiring := map[string]bool{}
+	for record := range view.All(store.NodeInfo) {
+		if node := (fleet.Node{Info: record.Value.(*spec.NodeInfo)}); node.Retiring() {
+			retiring[record.Key.Name] = true
+		}
+	}
+	return retiring
 }

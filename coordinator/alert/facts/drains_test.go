@@ -197,3 +197,21 @@ func TestMovesOffEphemeralNodesCountOnlyWithTheirDuration(t *testing.T) {
 		})
 	}
 }
+
+func TestADrainHoldsBackTheWarningsAboutItsReadyMachine(t *testing.T) {
+	inCluster(t, "the pod of a DaemonSet", func(f *fixture) {
+		f.drain("n2", someMinutes)
+		f.setDaemons(map[string]*spec.PodStatus{"n1": &ready, "n2": &unready})
+		f.expect(someMinutes, "")
+		f.expect(someMinutes, "+DaemonSetPodNotReady")
+	})
+	for name, m := range machines {
+		inCluster(t, "earlier absences of "+name, func(f *fixture) {
+			m.blip(f, 4, 4*time.Second, time.Minute)
+			m.blip(f, 1, 4*time.Second, 3*time.Second)
+			coordinatorFault(rules.Coordinator{Name: "c1", Host: "host-n1"})(f)
+			f.drain("n1", time.Hour)
+			f.expect(time.Minute, "")
+		})
+	}
+}

@@ -263,9 +263,11 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	})
 	c.reportRestore(e)
 	drains := drainsAt(c.deps.Cache.View(), e.Now)
+	retiring := retiringNodes(c.deps.Cache.View())
 	e.LeaderFlaps = c.terms.ChangesTooOften(e.SteadyNow())
 	if c.deps.Off {
-		c.rules.Evaluate(e, rules.ClusterFacts{Drains: drains, Resolution: func(rules.Key, *rules.Alert) string { return rules.TurnedOff }})
+		turnedOff := func(rules.Key, *rules.Alert) string { return rules.TurnedOff }
+		c.rules.Evaluate(e, rules.ClusterFacts{Drains: drains, Retiring: retiring, Resolution: turnedOff})
 		return
 	}
 	c.mu.Lock()
@@ -278,7 +280,7 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 	facts := rules.ClusterFacts{
 		Control: c.control, Nodes: o.nodes, Workloads: o.workloads, Blocked: o.blocked, Resolution: o.resolution, Why: c.whyLocked,
-		Drains: drains, Terms: c.terms,
+		Drains: drains, Retiring: retiring, Terms: c.terms,
 	}
 	if !slices.ContainsFunc(facts.SplitNodes, o.getsAlerts) {
 		facts.SplitGroups = ""

@@ -86,8 +86,11 @@ func (c *Cluster) judgeAbsences() {
 		w.Absences = Absences{}
 		key := flappingKey(lost)
 		alert := describeAbsences(key, series, c.Now.Add(-w.Good))
-		// Each leader that dies is away for a moment. LeaderFlapping already reports that.
-		explained := key.Name == CoordinatorFlapping && c.covers(LeaderFlapping, "")
+		explained := c.expectsAbsence(key.Subject)
+		if key.Name == CoordinatorFlapping {
+			// Each leader that dies is away for a moment. LeaderFlapping already reports that.
+			explained = c.covers(LeaderFlapping, "") || c.drainsCoordinator(key.Subject)
+		}
 		if explained || c.Firing[key] != nil || c.facts.Resolution(key, alert) != "" {
 			continue
 		}

@@ -5,7 +5,7 @@
 // its changes in an [Evaluation].
 //
 // checks.go and target.go have the rules about targets, badtime.go the measure that they use, and
-// run.go the rule for the runs of jobs.
+// run.go the rule for the runs of jobs. cover.go decides which receivers need no such alert.
 // cluster.go, absence.go, network.go and terms.go have the rules about machines, and drain.go their
 // planned work. workload.go and pods.go have the rules about pods. wait.go has the waits of the
 // rules about machines and pods. silence.go has what silences change. problems.go has the rule
@@ -111,8 +111,8 @@ type Alert struct {
 	// Page is the path and query of the page about the alert's subject. It begins with a slash, or
 	// is empty for the overview.
 	Page string `json:"page,omitempty"`
-	// Receivers has the names of the receivers that the alert's check lists. If it is empty, the
-	// alert goes to the default receiver.
+	// Receivers has the names of the receivers that the alert's check lists, without those for
+	// which another alert covers it. If it is empty, the alert goes to the default receiver.
 	Receivers []string `json:"receivers,omitempty"`
 	// Targets is set in an alert about a group of targets. It has the same targets as the
 	// annotation "targets".
@@ -193,7 +193,7 @@ type Evaluation struct {
 	Unsent func(Key) bool
 	// Silences may be nil while there is no silence.
 	Silences Silences
-	// Drained has the nodes whose missing votes are planned. A node that was away during its drain
+	// Drained has the nodes whose trouble is planned. A node that was away during its drain
 	// stays in it for a while after the drain: until an alert names the node, or until it has been
 	// back for flapHold. [Cluster.Evaluate] sets it.
 	Drained map[string]bool

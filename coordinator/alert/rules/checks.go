@@ -13,7 +13,6 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -33,9 +32,10 @@ type checkEvaluation struct {
 	named map[verdict.TargetID][]*targetRule
 	// withheld has the entries of named whose alerts cover no other; see [Silences.Withholds].
 	withheld map[naming]bool
-	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires, and is not
-	// withheld. withheldChecks has those for which such an alert is withheld.
-	failingChecks, withheldChecks map[spec.ObjectName]bool
+	// outages has the reaches of the alerts CheckDown and ChecksUnconfirmed that are not withheld.
+	// withheldOutages has the subjects of the others.
+	outages         map[scope][]reach
+	withheldOutages map[scope]bool
 }
 
 // naming is one target in the alert of one rule.
@@ -54,7 +54,7 @@ func Checks(e *Evaluation, table *verdict.Table) {
 	}
 	c := &checkEvaluation{
 		Evaluation: e, table: table, named: map[verdict.TargetID][]*targetRule{}, withheld: map[naming]bool{},
-		failingChecks: map[spec.ObjectName]bool{}, withheldChecks: map[spec.ObjectName]bool{},
+		outages: map[scope][]reach{}, withheldOutages: map[scope]bool{},
 	}
 	for key, alert := range e.Firing {
 		c.index(key, alert)
@@ -100,14 +100,14 @@ func (c *checkEvaluation) index(key Key, alert *Alert) {
 	if rule == nil {
 		return
 	}
-	isOutage := key.Name == CheckDown || key.Name == ChecksUnconfirmed
 	for _, id := range TargetsOf(key, alert) {
 		c.named[id] = append(c.named[id], rule)
-		if c.Silences != nil && c.Silences.Withholds(key, alert, id) {
+		withheld := c.Silences != nil && c.Silences.Withholds(key, alert, id)
+		if withheld {
 			c.withheld[naming{id, rule}] = true
-			c.withheldChecks[id.Check] = c.withheldChecks[id.Check] || isOutage
-		} else if isOutage {
-			c.failingChecks[id.Check] = true
+		}
+		if rule.isOutage() {
+			c.indexOutage(id, alert, withheld)
 		}
 	}
 }
@@ -126,48 +126,77 @@ func (c *checkEvaluation) coveredBy(target *verdict.Facts, alerts ...string) boo
 
 // groupKey identifies the targets that may share one alert.
 type groupKey struct {
-	rule             *targetRule
-	cause, receivers string
+	rule                *targetRule
+	cause, receiverList string
 	// silences keeps silenced targets out of the alerts about other targets.
 	silences string
 }
 
+// group has the due targets with one groupKey.
+type group struct {
+	groupKey
+	receivers []string
+	targets   []*verdict.Facts
+	// complete is true if one of the targets has waited long enough for others.
+	complete bool
+}
+
 func (c *checkEvaluation) beginAlerts() {
-	groups := map[groupKey][]*verdict.Facts{}
-	due := map[groupKey]bool{}
+	groups := map[groupKey]*group{}
 	for target := range c.table.Unwell() {
 		rule := c.ruleFor(target)
 		if c.leftToRuns(rule, target) {
 			continue
 		}
-		decided := c.decideStart(rule, target)
-		if decided == awaitsAttempt {
-			c.table.Confirm(target.ID)
-		}
+		decided, receivers := c.decideStart(rule, target)
 		if decided == alreadyNamed {
 			c.beginHiddenCertificate(target)
 		}
-		if decided != begins && decided != awaitsGroup {
+		if !decided.isDue() {
 			continue
 		}
-		group := groupKey{rule, groupCauseOf(target), fmt.Sprint(rule.receivers(target)), c.silencesOf(rule, target)}
-		groups[group] = append(groups[group], target)
+		key := groupKey{rule, groupCauseOf(target), fmt.Sprint(asReceivers(receivers)), c.silencesOf(rule, target)}
+		if groups[key] == nil {
+			groups[key] = &group{groupKey: key, receivers: receivers}
+		}
+		groups[key].targets = append(groups[key].targets, target)
 		if decided == begins {
-			due[group] = true
+			groups[key].complete = true
 		}
 	}
-	for group := range due {
-		targets := groups[group]
-		slices.SortFunc(targets, func(a, b *verdict.Facts) int {
-			return cmp.Or(cmp.Compare(a.ID.Check.Name, b.ID.Check.Name), cmp.Compare(a.ID.URL, b.ID.URL), cmp.Compare(a.ID.Node, b.ID.Node))
-		})
-		first, size := 0, 0
-		for i, target := range targets {
-			size += len(label(target.ID))
-			if !group.rule.grouped || size >= maxGroupBytes || i == len(targets)-1 {
-				c.begin(group, targets[first:i+1])
-				first, size = i+1, 0
-			}
+	// One cause may hit checks with different lists of receivers. Groups that share a receiver
+	// begin together, so that it gets one message.
+	waiting := slices.Collect(maps.Values(groups))
+	isComplete := func(g *group) bool { return g.complete }
+	for i := slices.IndexFunc(waiting, isComplete); i >= 0; i = slices.IndexFunc(waiting, isComplete) {
+		first := waiting[i]
+		waiting = slices.Delete(waiting, i, i+1)
+		c.beginGroup(first)
+		for _, other := range waiting {
+			other.complete = other.complete || c.shareMessage(first, other)
+		}
+	}
+}
+
+// shareMessage reports whether two groups have the same cause, and a common receiver.
+func (c *checkEvaluation) shareMessage(a, b *group) bool {
+	if a.rule != b.rule || a.cause != b.cause || a.silences != b.silences {
+		return false
+	}
+	reached := c.Route(a.receivers)
+	return slices.ContainsFunc(c.Route(b.receivers), func(name string) bool { return slices.Contains(reached, name) })
+}
+
+func (c *checkEvaluation) beginGroup(g *group) {
+	slices.SortFunc(g.targets, func(a, b *verdict.Facts) int {
+		return cmp.Or(cmp.Compare(a.ID.Check.Name, b.ID.Check.Name), cmp.Compare(a.ID.URL, b.ID.URL), cmp.Compare(a.ID.Node, b.ID.Node))
+	})
+	first, size := 0, 0
+	for i, target := range g.targets {
+		size += len(label(target.ID))
+		if !g.rule.grouped || size >= maxGroupBytes || i == len(g.targets)-1 {
+			c.begin(g.rule, g.receivers, g.targets[first:i+1]...)
+			first, size = i+1, 0
 		}
 	}
 }
@@ -178,7 +207,7 @@ func (c *checkEvaluation) beginAlerts() {
 func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
 	isHidden := hasFailuresWarning(target) && !target.ExpiringCertificate.IsZero()
 	isNamed := slices.Contains(c.named[target.ID], certificateRule) || c.coveredBy(target, certificateRule.replacedBy...)
-	if !isHidden || isNamed {
+	if !isHidden || isNamed || c.isDrained(target) {
 		return
 	}
 	expiring := *target
@@ -186,7 +215,7 @@ func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
 	expiring.State.Reason = check.ReasonCertificateExpires
 	expiring.State.Message = "the certificate expires on " + target.ExpiringCertificate.UTC().Format(time.DateOnly)
 	expiring.Warning = target.Passing
-	c.begin(groupKey{rule: certificateRule}, []*verdict.Facts{&expiring})
+	c.begin(certificateRule, target.Check.Spec.Receivers, &expiring)
 }
 
 // groupCauseOf returns the value of the label "cause" for an alert about a group that includes this
@@ -203,9 +232,9 @@ func groupCauseOf(target *verdict.Facts) string {
 
 // begin fires a new alert about the given targets. The alert gets only those labels that have the
 // same value for all these targets.
-func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
-	rule := group.rule
+func (c *checkEvaluation) begin(rule *targetRule, receivers []string, targets ...*verdict.Facts) {
 	alert := c.describe(rule, targets)
+	alert.Receivers = asReceivers(receivers)
 	alert.Labels = labelsOf(rule, targets[0].ID, targets[0].Check)
 	for _, target := range targets[1:] {
 		own := labelsOf(rule, target.ID, target.Check)
@@ -221,7 +250,7 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	// repeat of the first alert.
 	if rule.grouped {
 		key = Key{Name: rule.name, Subject: fmt.Sprintf("%.6x", sha256.Sum256(fmt.Append(nil, key, c.Now)))}
-		alert.Labels["cause"] = group.cause
+		alert.Labels["cause"] = groupCauseOf(targets[0])
 		alert.Labels["batch"] = key.Subject
 	}
 	c.Fire(key, alert)
@@ -255,12 +284,13 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	stillBad := func(target *verdict.Facts) bool { return rule.continues(target.State) }
 	paused := c.allInRecurringWindows(remaining)
 	raised := rule.raisedSeverity(alert, remaining)
-	switch receivers := rule.receivers(remaining...); {
+	switch receivers := c.currentReceivers(rule, alert, remaining); {
 	case len(remaining) == 0:
 		c.End(key, last.resolution, last.since)
 	case longOverdue, due && slices.ContainsFunc(remaining, stillBad):
 		next := c.describe(rule, remaining)
 		next.Labels, next.StartsAt = alert.Labels, alert.StartsAt
+		next.Receivers = receivers
 		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])
 		c.Fire(key, next)
 	case raised != "":
@@ -293,22 +323,6 @@ func (c *checkEvaluation) allInRecurringWindows(targets []*verdict.Facts) bool {
 	return true
 }
 
-// receivers returns Alert.Receivers for an alert about these targets.
-func (r *targetRule) receivers(targets ...*verdict.Facts) (names []string) {
-	if r == unknownRule {
-		return nil
-	}
-	for _, target := range targets {
-		names = append(names, target.Check.Spec.Receivers...)
-	}
-	usesDefault := func(target *verdict.Facts) bool { return len(target.Check.Spec.Receivers) == 0 }
-	if len(names) > 0 && slices.ContainsFunc(targets, usesDefault) {
-		names = append(names, DefaultReceiver)
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
-}
-
 func label(id verdict.TargetID) string { return id.Name() + " (check/" + id.Check.Name + ")" }
 
 // explain returns why a target is not Up.
@@ -319,9 +333,9 @@ func explain(target *verdict.Facts) string {
 	return cmp.Or(target.State.Message, "it is Up, but not steady yet")
 }
 
-// describe returns an alert about targets. The caller adds the labels of the targets. The reason of
-// the verdict is an annotation and not a label. It can change during an outage, and receivers would
-// take a changed label for a second alert.
+// describe returns an alert about targets. The caller adds the labels and the receivers. The reason
+// of the verdict is an annotation and not a label. It can change during an outage, and receivers
+// would take a changed label for a second alert.
 func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
 	first := targets[0]
 	var ids []verdict.TargetID
@@ -342,7 +356,6 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 	if past := measure(first, rule.begins, c.Now); rule.begins(first.State) && past.flapping() {
 		alert.Annotations["description"] += " (flapping: " + past.describeFlapping() + ")"
 	}
-	alert.Receivers = rule.receivers(targets...)
 	if rule.grouped {
 		return alert
 	}
@@ -419,9 +432,7 @@ func labelsOf(rule *targetRule, id verdict.TargetID, of *check.Check) map[string
 	labels["namespace"] = id.Check.Namespace
 	labels["check"] = id.Check.Name
 	labels["instance"] = id.URL
-	if rule.severity == Warning || labels["severity"] == "" {
-		labels["severity"] = rule.severity
-	}
+	labels["severity"] = rule.severityOf(of)
 	if id.Node == "" {
 		return labels
 	}
@@ -448,12 +459,9 @@ func severityRank(severity string) int {
 // raisedSeverity returns the highest severity that the targets' checks now set, if it is higher
 // than the alert's. Otherwise it returns "".
 func (r *targetRule) raisedSeverity(alert *Alert, targets []*verdict.Facts) (raised string) {
-	if r.severity == Warning {
-		return ""
-	}
 	rank := severityRank(alert.Labels["severity"])
 	for _, target := range targets {
-		if own := cmp.Or(target.Check.Labels["severity"], r.severity); severityRank(own) > rank {
+		if own := r.severityOf(target.Check); severityRank(own) > rank {
 			raised = own
 			rank = severityRank(own)
 		}

@@ -93,7 +93,11 @@ type Node struct {
 type ClusterFacts struct {
 	Control
 	Drains Drains
-	Terms  Terms
+	// Retiring has the ephemeral nodes that shut down. They are as quiet as drained nodes. But no
+	// user has accepted an outage, so they cover neither a coordinator nor a workload without a
+	// ready pod.
+	Retiring map[string]bool
+	Terms    Terms
 	// The keys of Nodes and Workloads are the subjects of their alerts.
 	Nodes     map[string]*Node
 	Workloads map[string]*Workload
@@ -219,14 +223,14 @@ func (c *Cluster) explainsPodsOn(node string) bool {
 	// to such an alert.
 	w := c.waits[keyOf(NodeLost, node)]
 	awayAgain := w != nil && w.Absences.Count > 1 && !c.withholds(NodeLost, node) && !c.withholds(NodeFlapping, node)
-	return awayAgain || c.covers(NodeFlapping, node) || c.facts.Drains.hasNode(node) || c.coversNode(node)
+	return awayAgain || c.covers(NodeFlapping, node) || c.expectsAbsence(node) || c.coversNode(node)
 }
 
 // lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready.
 // That is the case if a user has drained the node, or if the node gets the alert NodePartitioned
 // instead.
 func (c *Cluster) lossIsCovered(name string) bool {
-	return c.facts.Drains.hasNode(name) || c.partitionCovers(name)
+	return c.expectsAbsence(name) || c.partitionCovers(name)
 }
 
 // explainPods returns a sentence for each of the first maxNamedPods pods, such as "Pod web waits:
@@ -249,7 +253,7 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 		lost.wait = outpostWait
 	}
 	due := c.isLost(lost)
-	if c.facts.Drains.hasNode(name) {
+	if c.expectsAbsence(name) {
 		c.waits[lost.key].Drained = true
 	}
 	if !due {

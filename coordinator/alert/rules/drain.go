@@ -1,13 +1,13 @@
 package rules
 
+import (
+	"maps"
+	"slices"
+)
+
 // Drains has the nodes whose drain has not ended, and the address of each. A drain announces
 // planned work on a machine.
 type Drains map[string]string
-
-// Retiring takes the place of the address for an ephemeral node that shuts down without a drain. It
-// is as quiet as a drained node. But no user has accepted an outage, so it covers neither a
-// coordinator nor a workload without a ready pod.
-const Retiring = "(retiring)"
 
 func (d Drains) hasNode(name string) bool {
 	_, drained := d[name]
@@ -24,10 +24,22 @@ func (d Drains) hasCoordinator(coordinator Coordinator) bool {
 	return false
 }
 
+// expectsAbsence reports whether a node is drained or retiring.
+func (c *Cluster) expectsAbsence(node string) bool {
+	return c.facts.Drains.hasNode(node) || c.facts.Retiring[node]
+}
+
+// drainsCoordinator reports whether the coordinator with this name runs on a drained machine.
+func (c *Cluster) drainsCoordinator(name string) bool {
+	return slices.ContainsFunc(c.facts.Coordinators, func(coordinator Coordinator) bool {
+		return coordinator.Name == name && c.facts.Drains.hasCoordinator(coordinator)
+	})
+}
+
 // onlyDrainedNodesAreAway reports whether some nodes are not Ready, and all of them are drained.
 func (c *Cluster) onlyDrainedNodesAreAway() bool {
 	for name := range c.facts.Nodes {
-		if !c.facts.Drains.hasNode(name) {
+		if !c.expectsAbsence(name) {
 			return false
 		}
 	}
@@ -37,6 +49,7 @@ func (c *Cluster) onlyDrainedNodesAreAway() bool {
 // drainedNodes returns the value for Evaluation.Drained.
 func (c *Cluster) drainedNodes() map[string]bool {
 	nodes := map[string]bool{}
+	maps.Copy(nodes, c.facts.Retiring)
 	for name := range c.facts.Drains {
 		nodes[name] = true
 	}

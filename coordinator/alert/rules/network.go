@@ -48,7 +48,7 @@ func (c *Cluster) partitionCovers(name string) bool {
 // between.
 func (c *Cluster) judgePartition(name string, node *Node) {
 	key := keyOf(NodePartitioned, name)
-	if c.isPartitioned(name) && c.due(problem{key: key, wait: partitionWait, covered: c.facts.Drains.hasNode(name)}) {
+	if c.isPartitioned(name) && c.due(problem{key: key, wait: partitionWait, covered: c.expectsAbsence(name)}) {
 		c.beginPartition(key, name, node)
 	}
 	replacesLoss := c.Changed[key] != nil || c.fires(NodeLost, name)
@@ -108,7 +108,7 @@ func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	// If a node is not Ready, its condition NetworkBlocked may be out of date. So a new alert needs
 	// at least one Ready node that is not drained. An alert that already fires continues without
 	// one.
-	anyReady := slices.ContainsFunc(nodes, func(n BlockedNode) bool { return c.facts.Nodes[n.Name] == nil && !c.facts.Drains.hasNode(n.Name) })
+	anyReady := slices.ContainsFunc(nodes, func(n BlockedNode) bool { return c.facts.Nodes[n.Name] == nil && !c.expectsAbsence(n.Name) })
 	due := c.due(problem{key: key, wait: effectWait, covered: !anyReady})
 	if !anyReady {
 		return

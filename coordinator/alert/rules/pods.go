@@ -130,7 +130,8 @@ func (c *Cluster) judgeDaemonPods(subject string, w *Workload) {
 	var overdue []string
 	for _, node := range w.UnservedNodes {
 		causeIsReported := pods[node] != nil && c.reportsCause(subject, *pods[node])
-		if c.due(problem{key: nodeKey(node), wait: daemonPodWait, covered: causeIsReported || c.explainsPodsOn(node), version: w.Version}) {
+		covered := causeIsReported || c.explainsPodsOn(node) || c.expectsAbsence(node)
+		if c.due(problem{key: nodeKey(node), wait: daemonPodWait, covered: covered, version: w.Version}) {
 			overdue = append(overdue, node)
 		}
 	}

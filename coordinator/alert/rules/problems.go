@@ -61,16 +61,14 @@ func (c *Cluster) judgeProblem(p problems.Problem) {
 
 // isDrained reports whether a problem is only about drained machines.
 func (c *Cluster) isDrained(p problems.Problem) bool {
-	for _, coordinator := range c.facts.Coordinators {
-		if coordinator.Name == p.Coordinator {
-			return c.facts.Drains.hasCoordinator(coordinator)
-		}
+	if p.Coordinator != "" {
+		return c.drainsCoordinator(p.Coordinator)
 	}
 	// A drain postpones the deletion itself, and a node that is only Retiring must not hide it.
 	if p.Name == problems.NodeNotDeleted {
 		return false
 	}
-	inService := func(node string) bool { return !c.facts.Drains.hasNode(node) }
+	inService := func(node string) bool { return !c.expectsAbsence(node) }
 	return len(p.Nodes) > 0 && !slices.ContainsFunc(p.Nodes, inService)
 }
 

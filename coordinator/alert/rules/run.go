@@ -2,6 +2,7 @@ package rules
 
 import (
 	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -69,7 +70,16 @@ func (c *checkEvaluation) beginRunAlerts() {
 func (c *checkEvaluation) beginRunAlert(target *verdict.Facts, first check.RunFailure) {
 	failed := *target
 	failed.State = check.Transition{Time: first.Time, Verdict: check.Down, Reason: first.Reason, Message: first.Message}
-	c.begin(groupKey{rule: c.ruleFor(&failed)}, []*verdict.Facts{&failed})
+	rule := c.ruleFor(&failed)
+	known, possible := c.causesOf(rule, target)
+	own := rule.reachOf(target.Check)
+	receivers := c.uncovered(own, slices.Concat(known, possible))
+	// The next success ends the alert, so a receiver that still waits for a dependency could miss
+	// it.
+	if len(receivers) == 0 || len(receivers) < len(c.uncovered(own, known)) {
+		return
+	}
+	c.begin(rule, receivers, &failed)
 	// A receiver may still lack the job's previous alert, and Alertmanager may still hold it. With
 	// the same labels, this alert would replace that one, and a failed run would be named nowhere.
 	c.Firing[Key{Name: CheckDown, Target: target.ID}].Labels["failed_at"] = first.Time.UTC().Format(time.RFC3339)
@@ -81,11 +91,11 @@ func (c *checkEvaluation) needsNoRunAlert(target *verdict.Facts) bool {
 	switch {
 	case alertsAreOff(target.Check):
 		return true
-	case target.State.Reason == check.ReasonDependency:
-		decided := c.decideStart(c.ruleFor(target), target)
+	case isFailing(target.State):
+		decided, _ := c.decideStart(c.ruleFor(target), target)
 		return decided == covered || decided == alreadyNamed
 	}
-	return !followsRuns(target) && target.State.Verdict != check.Down
+	return !followsRuns(target)
 }
 
 // unsent reports whether a working receiver still waits for the latest state of a target's

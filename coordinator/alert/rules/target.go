@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -13,10 +14,6 @@ import (
 const (
 	// relapseTime is the longest break after which a second spell still counts as a relapse.
 	relapseTime = 3 * time.Minute
-	// dependencyWait limits how long the alert about a target is delayed while the check that it
-	// depends on (dependsOn) is failing. In that time, an alert about the dependency may begin, and
-	// then no alert about the target is needed.
-	dependencyWait = 2 * time.Minute
 	// knownTime is how long an Unknown target must have another verdict before the alert
 	// ChecksUnknown ends. When a lost node returns, both ChecksUnknown and NodeLost end. The value
 	// is chosen so that both ends arrive in the same chat message.
@@ -46,6 +43,17 @@ type targetRule struct {
 	// grouped is true if targets share one alert when their alerts would begin at about the same
 	// time.
 	grouped bool
+}
+
+// isOutage reports whether the rule is about failing targets.
+func (r *targetRule) isOutage() bool { return r.name == CheckDown || r.name == ChecksUnconfirmed }
+
+// severityOf returns the severity of the rule's alert about a check.
+func (r *targetRule) severityOf(of *check.Check) string {
+	if !r.isOutage() {
+		return r.severity
+	}
+	return cmp.Or(of.Labels["severity"], r.severity)
 }
 
 func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
@@ -126,25 +134,27 @@ func ruleOf(key Key) *targetRule {
 
 // decision says whether an alert about a target begins now, and if not, why.
 // docs/reference/alerts.md promises an alert for every bad target. Only the decisions muted,
-// alreadyNamed, covered, drained and nodeAway are exceptions to that promise. Each "awaits"
+// alreadyNamed, covered and drained are exceptions to that promise. Each "awaits"
 // decision only delays the alert for a limited time.
 type decision string
 
 const (
 	muted        decision = "the check is paused, or its alerts are off"
 	alreadyNamed decision = "this alert or a worse one names the target"
-	covered      decision = "the same receivers have an alert about its dependency"
-	drained      decision = "only drained nodes probe the target, and they have no vote"
-	nodeAway     decision = "the target belongs to a node that is away, or has just returned"
+	covered      decision = "each of its receivers has an alert about its cause"
+	drained      decision = "it is only about drained machines"
 
+	awaitsNode       decision = "the target belongs to a node that has just left or returned"
 	awaitsEvidence   decision = "no current vote supports the verdict"
 	awaitsTime       decision = "it has not been bad for long enough"
 	awaitsAttempt    decision = "it is due, if a new attempt shows that it is still bad"
-	awaitsDependency decision = "an alert about its dependency may still begin"
+	awaitsDependency decision = "its dependency may be the cause"
 	awaitsGroup      decision = "it is due, and other targets with the same cause may follow"
 
 	begins decision = "it is due"
 )
+
+func (d decision) isDue() bool { return d == begins || d == awaitsGroup }
 
 func isMuted(check *check.Check, now time.Time) bool {
 	return now.Before(check.PausedUntil()) || alertsAreOff(check)
@@ -175,64 +185,65 @@ func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
 	return target.Nodes > 0 && len(target.Unready) == target.Nodes && !slices.ContainsFunc(target.Unready, unreported)
 }
 
-// ownNodeIsAway reports whether a target of a check with eachNode is Unknown only because of its
-// node. The alerts about nodes report that. After its return, the node gets as much time for its
-// first vote as a node that has just joined.
-func (c *checkEvaluation) ownNodeIsAway(target *verdict.Facts) bool {
-	if target.ID.Node == "" {
-		return false
-	}
-	if c.allNodesLost(target) {
-		return c.coversNode(target.ID.Node)
-	}
-	return c.Now.Sub(target.NodeAway) < verdict.Grace+unknownRule.groupWait(target)
+// awaitsOwnNode reports whether the node of a pair is away without an alert so far, or has just
+// returned. After its return, the node gets as much time for its first vote as a node that has just
+// joined.
+func (c *checkEvaluation) awaitsOwnNode(target *verdict.Facts) bool {
+	return !c.allNodesLost(target) && c.Now.Sub(target.NodeAway) < verdict.Grace+unknownRule.groupWait(target)
 }
 
-// decideStart decides whether a rule's alert about a target begins now.
-func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) decision {
-	// An alert about a dependency can replace the alert about this target. That is only allowed if
-	// it goes to the same receivers.
-	// Otherwise the people who are responsible for this target might get no message.
-	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *check.Check) bool {
-		isWithheld := c.withheldChecks[dependency.Key()] && !c.failingChecks[dependency.Key()]
-		return isMuted(dependency, c.Now) || isWithheld || !c.reachesReceivers(dependency, target.Check)
-	})
+// isDrained reports whether an alert about a target would only be about drained machines.
+func (c *checkEvaluation) isDrained(target *verdict.Facts) bool {
+	return len(c.Drained) > 0 && c.table.ConcernsOnly(target.ID, c.Drained)
+}
+
+// decideStart decides whether a rule's alert about a target begins now. If the alert is due, it
+// also returns the receivers that need it.
+func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) (decision, []string) {
 	switch {
 	case isMuted(target.Check, c.Now):
-		return muted
+		return muted, nil
 	case slices.Contains(c.named[target.ID], rule) || c.coveredBy(target, rule.replacedBy...):
-		return alreadyNamed
-	case slices.ContainsFunc(mayCover, func(dependency *check.Check) bool { return c.failingChecks[dependency.Key()] }):
-		return covered
-	case rule == unknownRule && c.table.AwaitsOnly(target.ID, c.Drained):
-		return drained
-	case rule == unknownRule && c.ownNodeIsAway(target):
-		return nodeAway
+		return alreadyNamed, nil
+	}
+	return c.decideDue(rule, target)
+}
+
+// decideDue is like decideStart, but ignores pauses and the alerts that name the target. It
+// requests the attempts that it waits for.
+func (c *checkEvaluation) decideDue(rule *targetRule, target *verdict.Facts) (decision, []string) {
+	switch {
+	case c.isDrained(target):
+		return drained, nil
+	case rule == unknownRule && c.awaitsOwnNode(target):
+		return awaitsNode, nil
 	case !c.hasEvidence(rule, target):
-		return awaitsEvidence
+		return awaitsEvidence, nil
+	}
+	own := rule.reachOf(target.Check)
+	known, possible := c.causesOf(rule, target)
+	receivers := c.uncovered(own, slices.Concat(known, possible))
+	switch {
+	case len(c.uncovered(own, known)) == 0:
+		return covered, nil
+	case len(receivers) == 0:
+		return awaitsDependency, nil
 	// All nodes that probe this target are lost, and the alert NodeLost already fires for them.
 	// Begin this alert at once, so that one message can report both the nodes and the target.
 	case c.allNodesLost(target):
-		return begins
+		return begins, receivers
 	case !c.lasted(rule, target, 0, c.Now):
-		return awaitsTime
+		return awaitsTime, nil
 	// A vote stays until the node's next attempt, so the target may have recovered unnoticed. A
 	// spell that is shorter than the wait must give no message. So only the time up to the latest
 	// bad attempt counts.
 	case !target.Confirmed.IsZero() && !c.lasted(rule, target, 0, target.Confirmed):
-		return awaitsAttempt
-	case len(mayCover) > 0 && !c.lasted(rule, target, dependencyWait, c.Now):
-		return awaitsDependency
+		c.table.Confirm(target.ID)
+		return awaitsAttempt, nil
 	case !c.lasted(rule, target, rule.groupWait(target), c.Now):
-		return awaitsGroup
+		return awaitsGroup, receivers
 	}
-	return begins
-}
-
-// reachesReceivers reports whether the alerts of a dependency go to all receivers of a check.
-func (c *checkEvaluation) reachesReceivers(dependency, check *check.Check) bool {
-	reached := c.Route(dependency.Spec.Receivers)
-	return !slices.ContainsFunc(c.Route(check.Spec.Receivers), func(name string) bool { return !slices.Contains(reached, name) })
+	return begins, receivers
 }
 
 // hasEvidence reports whether the current votes (the results of the probing nodes) support the
@@ -247,7 +258,7 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 	case rule.name == CheckWarning:
 		return target.Warning+target.Failing > 0
 	case target.State.Reason == check.ReasonDependency:
-		return len(target.Dependencies) > 0 && (target.Failing > 0 || target.Errored)
+		return c.rootCauseIsDown(target) && (target.Failing > 0 || target.Errored)
 	}
 	return target.Failing > 0
 }

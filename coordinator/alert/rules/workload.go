@@ -127,21 +127,21 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	critical := func(name string) bool {
 		return c.covers(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
 	}
-	onRetiringNode := func(p Pod) bool { return c.facts.Drains[p.Node] == Retiring }
 	unreported := func(p Pod) bool {
 		loops := p.Restarted && critical(PodCrashLooping)
 		waits := p.Waits && critical(FailoverWaiting)
 		blocked := p.BlockedByProbe && critical(ProbeErrored)
-		nodeExplains := c.explainsPodsOn(p.Node) && !onRetiringNode(p)
-		return !loops && !waits && !blocked && !nodeExplains
+		planned := c.facts.Nodes[p.Node] != nil && c.facts.Drains.hasNode(p.Node)
+		return !loops && !waits && !blocked && !planned && !c.coversNode(p.Node)
 	}
 	allMuted := w.HasMutedPod && len(w.Pods) == 0
 	if w.Unavailable && !allMuted {
 		allReported := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
 		covered := allReported || c.covers(JobFailed, subject) || critical(RolloutStuck)
 		// When a group replaces its machines one by one, a pod may have to move with each of them.
-		scalesIn := slices.ContainsFunc(w.Pods, onRetiringNode)
-		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered, oftenBrief: scalesIn}, "has no ready pod", unreported)
+		// A flapping node also causes many short outages, and has a warning for their number.
+		brief := slices.ContainsFunc(w.Pods, func(p Pod) bool { return c.facts.Retiring[p.Node] || c.explainsPodsOn(p.Node) })
+		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered, oftenBrief: brief}, "has no ready pod", unreported)
 	}
 }
 

@@ -200,9 +200,8 @@ func (t *Table) probeDependency(target *targetState, dependency *checkState, now
 	}
 	// No node can probe a push check, or a check whose attempts are errored. A wait for its pass
 	// would hide each outage that is shorter than Grace.
-	canBeProbed := func(other *targetState) bool { return other.count((*voteState).errored) < len(other.votes) }
 	others := dependency.targetsFor(target.node)
-	if slices.ContainsFunc(others, works) || !slices.ContainsFunc(others, canBeProbed) {
+	if slices.ContainsFunc(others, works) || !slices.ContainsFunc(others, (*targetState).canBeProbed) {
 		target.dependencyPassed = now
 		t.trigger(target, (*voteState).fails)
 		return

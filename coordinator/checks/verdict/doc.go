@@ -38,6 +38,6 @@
 // that have left their source. clock.go moves all times after a step of the clock.
 //
 // changes.go collects the work for the caller. read.go describes targets for the API, and
-// reports.go for package report. facts.go, runs.go and warnings.go describe them for the alert
-// rules.
+// reports.go for package report. facts.go, dependencies.go, runs.go and warnings.go describe them
+// for the alert rules.
 package verdict

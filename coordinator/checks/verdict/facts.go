@@ -2,7 +2,7 @@ package verdict
 
 import (
 	"iter"
-	"slices"
+	"net"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/uptime"
@@ -52,10 +52,6 @@ type Facts struct {
 	// NodeAway is set only if the ID has a node. It is the last time at which the cluster knew that
 	// this node was not Ready, or zero.
 	NodeAway time.Time
-	// Dependencies is set only if the target's reason is Dependency. It is the chain of failing
-	// checks: first the check that this target depends on, then the dependency of that check, and
-	// so on. It is empty if the dependency has recovered and this target waits for new evidence.
-	Dependencies []*check.Check
 }
 
 // Unwell returns the targets that are not Up, or have no passing vote. It skips those that have
@@ -81,16 +77,20 @@ func (t *Table) Facts(id TargetID) *Facts {
 	return nil
 }
 
-// AwaitsOnly reports whether a target has nodes, all of them are in the given set, and none has a
-// result. An error counts as a result.
-func (t *Table) AwaitsOnly(id TargetID, nodes map[string]bool) bool {
+// ConcernsOnly reports whether the state of a target is only about the given nodes. No other node
+// may probe it. And it must be on their own machines, or none of them may have a result. An error
+// counts as a result.
+func (t *Table) ConcernsOnly(id TargetID, nodes map[string]bool) bool {
+	if id.Node != noNode {
+		return nodes[id.Node]
+	}
 	target := t.target(id)
-	if target == nil || len(target.votes) == 0 {
+	isOther := func(vote *voteState) bool { return !nodes[vote.node.Name] }
+	if target == nil || len(target.votes) == 0 || target.has(isOther) {
 		return false
 	}
-	return !target.has(func(vote *voteState) bool {
-		return !nodes[vote.node.Name] || vote.passes() || vote.fails() || vote.errored()
-	})
+	isLocal := target.host == "localhost" || net.ParseIP(target.host).IsLoopback()
+	return isLocal || !target.has(func(vote *voteState) bool { return vote.passes() || vote.fails() || vote.errored() })
 }
 
 func (t *Table) factsOf(target *targetState) *Facts {
@@ -118,9 +118,6 @@ func (t *Table) factsOf(target *targetState) *Facts {
 	if node := t.nodes[target.node]; node != nil {
 		facts.NodeAway = node.Away
 	}
-	if target.blamesDependency() {
-		facts.Dependencies = t.failingDependencies(target.check, target.node)
-	}
 	return facts
 }
 
@@ -144,26 +141,5 @@ func (t *targetState) confirmed() (latest time.Time) {
 func (t *Table) Confirm(id TargetID) {
 	if target := t.target(id); target != nil {
 		t.trigger(target, (*voteState).showsTrouble)
-	}
-}
-
-func (t *targetState) blamesDependency() bool { return t.reason == check.ReasonDependency }
-
-func (t *Table) failingDependencies(check *checkState, node string) (chain []*check.Check) {
-	for {
-		check = t.dependencyOf(check, node)
-		if check == nil || !check.down(node) {
-			return nil
-		}
-		// The API refuses a cycle of dependencies, but two concurrent edits can still create one.
-		cycle := slices.Contains(chain, check.Check)
-		chain = append(chain, check.Check)
-		if cycle || !slices.ContainsFunc(check.targetsFor(node), (*targetState).blamesDependency) {
-			return chain
-		}
-		// The targets of this check have no node, so they depend on all targets of the next one.
-		if !check.Spec.From.EachNode {
-			node = noNode
-		}
 	}
 }

@@ -1,0 +1,104 @@
+package verdict
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/uptime"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// Dependency describes a check that a target depends on, directly or through other checks.
+type Dependency struct {
+	Check *check.Check
+	// Node is set if the target depends only on the pairs of this node.
+	Node string
+	// Down is true if each of the targets is Down, or has the reason Dependency. BlamesNext is true
+	// if some have that reason.
+	Down, BlamesNext bool
+	// Recovered is when the check ceased to be down. It is zero unless that was during the current
+	// state of the dependent target.
+	Recovered time.Time
+}
+
+// Dependencies yields the check that a target depends on, then the dependency of that check, and so
+// on. The target must exist.
+func (t *Table) Dependencies(id TargetID) iter.Seq[Dependency] {
+	return func(yield func(Dependency) bool) {
+		target := t.target(id)
+		node := target.node
+		// The API refuses a cycle of dependencies, but two concurrent edits can still create one.
+		seen := []*checkState{target.check}
+		for c := t.dependencyOf(target.check, node); c != nil && !slices.Contains(seen, c); c = t.dependencyOf(c, node) {
+			seen = append(seen, c)
+			// The targets of this check have no node, so they depend on all targets of the next
+			// one.
+			if !c.Spec.From.EachNode {
+				node = noNode
+			}
+			targets := c.targetsFor(node)
+			dependency := Dependency{Check: c.Check, Node: node, Down: c.down(node)}
+			if dependency.Down {
+				dependency.BlamesNext = slices.ContainsFunc(targets, (*targetState).blamesDependency)
+			} else {
+				dependency.Recovered = t.firstRecovery(targets, target.current().Time)
+			}
+			if !yield(dependency) {
+				return
+			}
+		}
+	}
+}
+
+func (t *targetState) blamesDependency() bool { return t.reason == check.ReasonDependency }
+
+// canBeProbed reports whether a target has a node whose attempts are not errored.
+func (t *targetState) canBeProbed() bool { return t.count((*voteState).errored) < len(t.votes) }
+
+// firstRecovery returns when the first of the targets ceased to be down. It returns zero if one of
+// them has not been down since the given time.
+func (t *Table) firstRecovery(targets []*targetState, since time.Time) (first time.Time) {
+	for _, target := range targets {
+		var recovered time.Time
+		wasDown := false
+		for _, state := range target.past.Timeline(t.calendar).Backward() {
+			wasDown = uptime.IsDown(state) || state.Reason == check.ReasonDependency
+			if wasDown || state.Time.Before(since) {
+				break
+			}
+			recovered = state.Time
+		}
+		switch {
+		case !wasDown:
+			return time.Time{}
+		case first.IsZero():
+			first = recovered
+		case !recovered.IsZero():
+			first = spec.Earlier(first, recovered)
+		}
+	}
+	return first
+}
+
+// ConfirmPass reports whether a target of a dependency has passed an attempt since a time. If none
+// has, it asks their nodes to probe, at most once a second. A check that no node can probe counts
+// as passed.
+func (t *Table) ConfirmPass(dependency Dependency, since time.Time) bool {
+	targets := t.checks[dependency.Check.Key()].targetsFor(dependency.Node)
+	hasPassed := func(vote *voteState) bool {
+		return vote.passes() && vote.counted.Outcome != spec.OutcomeFailure && !vote.counted.Time.Before(since)
+	}
+	works := func(target *targetState) bool { return target.has(hasPassed) }
+	if slices.ContainsFunc(targets, works) || !slices.ContainsFunc(targets, (*targetState).canBeProbed) {
+		return true
+	}
+	for _, target := range targets {
+		if t.ticked.Sub(target.triggered) >= time.Second {
+			target.triggered = t.ticked
+			t.trigger(target, func(*voteState) bool { return true })
+		}
+	}
+	return false
+}
