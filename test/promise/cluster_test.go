@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"reflect"
 	"slices"
 	"sync"
 	"testing"
@@ -38,7 +39,6 @@ var quiet = slog.New(slog.DiscardHandler)
 type cluster struct {
 	*world
 	t     *testing.T
-	start time.Time
 	store *memory.Store
 	cache *store.Cache
 
@@ -131,6 +131,7 @@ func run(t *testing.T, w *world) []message {
 			c.step(at)
 		}
 		time.Sleep(w.length - c.now())
+		c.readReports()
 		c.stopLeader()
 		for _, a := range c.agents {
 			a.stop()
@@ -297,11 +298,15 @@ func (c *cluster) compiler(n node) func(spec.CheckHandler, *check.Probe, map[str
 	}
 	return func(_ spec.CheckHandler, probe *check.Probe, _ map[string][]byte) agentchecks.AttemptFunc {
 		return func(ctx context.Context, parsed *check.Target) *check.Attempt {
-			answer := c.answer(n, targets["http://"+parsed.Host+"/"], c.now())
+			t := targets["http://"+parsed.Host+"/"]
+			answer := c.answer(n, t, c.now())
 			attempt := &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Message: string(answer)}
 			switch answer {
 			case refuses:
 				attempt.Outcome, attempt.Reason = spec.OutcomeFailure, check.ReasonRefused
+				if t.answers {
+					attempt.Reason = check.ReasonStatus
+				}
 			case hangs:
 				attempt.Outcome, attempt.Reason = spec.OutcomeFailure, check.ReasonTimeout
 				wake.Sleep(ctx, probe.Timeout)
@@ -399,7 +404,8 @@ func (s *streamEnd) SendMsg(m any) error {
 func (s *streamEnd) RecvMsg(m any) error {
 	select {
 	case sent := <-s.in:
-		proto.Merge(m.(proto.Message), sent)
+		// No sender uses a message again, so a shallow copy is enough.
+		reflect.ValueOf(m).Elem().Set(reflect.ValueOf(sent).Elem())
 	case <-s.ctx.Done():
 	}
 	return s.ctx.Err()

@@ -6,8 +6,9 @@
 // worlds. cluster_test.go runs muster in a world, and user_test.go acts as its users and jobs.
 // judge_test.go compares the world with the messages that the receivers got. It does not look at
 // muster's internal state. judge_silence_test.go has the rules 1 and 3, judge_noise_test.go has
-// rule 2, and judge_jobs_test.go applies the rules to push checks. silences_test.go draws, makes
-// and judges silences and acknowledgements.
+// rule 2, and judge_jobs_test.go applies the rules to push checks. judge_report_test.go compares
+// the world with the monthly reports. silences_test.go draws, makes and judges silences and
+// acknowledgements.
 //
 // A failed history prints the broken rules, each with a subject and a time. Its faults and the
 // webhooks' messages follow, in order.

@@ -59,6 +59,7 @@ func drawWorld(seed uint64) *world {
 		}
 	}
 	d.drawSilences()
+	d.drawDependencies()
 	return w
 }
 
@@ -75,6 +76,27 @@ func (d *drawer) drawSettings() {
 	d.addJob("report", pick(d.random, 2*minute, 5*minute), d.between(30*second, 90*second)).scheduled = true
 	for _, c := range d.checks {
 		c.receiver = pick(d.random, "default", "default", "default", "team")
+	}
+}
+
+// drawDependencies gives the checks their severities, second receivers and ways to refuse. In some
+// histories, it lets a dependency fail, and a target stay broken after that. Its own source keeps
+// the other faults of a seed the same.
+func (d *drawer) drawDependencies() {
+	d.random = rand.New(rand.NewPCG(d.seed, 2))
+	for _, c := range d.checks {
+		if c.isJob() {
+			continue
+		}
+		c.severity = pick(d.random, "", "", "page", "warning", "info")
+		c.answers = d.oneIn(2)
+		if c.dependsOn != "" && d.oneIn(3) {
+			c.receiver, c.secondReceiver = "default", "team"
+		}
+	}
+	if d.oneIn(5) {
+		rest := d.sometime(pick(d.random, "shop", "cart"), refuses, 20*minute)
+		d.add(rest, newFault("uplink", refuses, rest.from, rest.from+d.between(2*minute, 12*minute)))
 	}
 }
 
@@ -388,6 +410,12 @@ func TestEachKindOfTroubleIsDrawnOften(t *testing.T) {
 		"silence across a wrong clock":   {5, meets(silenced, theClock, clockStep)},
 		"silence while a receiver fails": {3, meets(silenced, "default", rejects)},
 		"acknowledgement and a takeover": {10, meets(acknowledged, "", takeover)},
+		"outage of a milder dependency": {5, func(w *world, f fault) bool {
+			return f.kind == refuses && f.subject == "uplink" && !isAsSevere(w.check("uplink").severity, w.check("shop").severity)
+		}},
+		"outage of a dependency with fewer receivers": {5, func(w *world, f fault) bool {
+			return f.kind == refuses && f.subject == "uplink" && len(w.check("shop").receivers()) > 1
+		}},
 		"runs missing in a pause": {10, func(w *world, f fault) bool {
 			return f.kind == runsMissing && w.has(f.from, f.subject, pauses...)
 		}},

@@ -315,6 +315,25 @@ func (j *judge) requirePausesQuiet(t target) {
 	}
 }
 
+// requireCoveredQuiet checks that a receiver gets no alert about a target's outage while its
+// dependency is surely Down, and the receiver has an alert about that which is as severe.
+func (j *judge) requireCoveredQuiet(t target) {
+	i := slices.IndexFunc(j.targets, func(other target) bool { return other.name == t.dependsOn })
+	if i < 0 {
+		return
+	}
+	dependency := j.targets[i]
+	down := j.sureOutages(dependency, func(f fault) bool { return f.subject != dependency.url })
+	for _, s := range j.spans[t.url] {
+		before := s.from - judgeEvery
+		isDown := slices.ContainsFunc(down, func(outage interval) bool { return outage.contains(before, s.from) })
+		if isDown && t.isOutageAlert(s.Labels) && j.isPrompt(s.receiver, s.from) && !j.usersAct(j.troubleSince(s.receiver, s.from), s.from) {
+			isCovered := j.isOpen(s.receiver, dependency.url, t.isOutageAlert, before)
+			j.require(!isCovered, "2, a covered outage gives none", t.url, s.from)
+		}
+	}
+}
+
 // requireDrainsQuiet checks that neither a drained node nor its coordinator raises an alert. A
 // lying node may still become suspect.
 func (j *judge) requireDrainsQuiet(n node) {

@@ -83,11 +83,11 @@ func (j *judge) hasDrainedNode(t target, at time.Duration) bool {
 
 // told reports whether a target is named at its receiver, taken by a user, or covered by an alert
 // about one of its dependencies.
-func (j *judge) told(t target, severity string, at time.Duration) bool {
+func (j *judge) told(t target, suffices alertFilter, at time.Duration) bool {
 	dependencies := j.dependencies(t.simulatedCheck)
-	isKnown := j.isOpen(t.receiver, t.url, severity, at) || j.isTakenUnnamed(t.url, severity, at)
+	isKnown := j.isOpen(t.receiver, t.url, suffices, at) || j.isTakenUnnamed(t.url, suffices, at)
 	return isKnown || slices.ContainsFunc(j.targets, func(other target) bool {
-		return slices.Contains(dependencies, other.name) && j.isOpen(t.receiver, other.url, "critical", at)
+		return slices.Contains(dependencies, other.name) && j.isOpen(t.receiver, other.url, t.isOutageAlert, at)
 	})
 }
 
@@ -103,14 +103,14 @@ func (j *judge) requireNamed(t target, needs samples) {
 		j.demands["1, named"] += oneIf(needed)
 		// A late message can have the start and the end of an alert, which is then never open at
 		// the time of a comparison.
-		isNamed := j.wasOpen(t.receiver, t.url, at-judgeEvery, at) || j.wasOpen("default", t.url, at-judgeEvery, at)
-		return needed && !isNamed && !j.told(t, "", at)
+		isNamed := j.wasOpen(t.receiver, t.url, at-judgeEvery, at)
+		return needed && !isNamed && !j.told(t, anyAlert, at)
 	}, func(at time.Duration) {
-		j.require(!j.accepts(t.receiver, at) || !j.accepts("default", at) || j.isExcused(t.url, at), "1, named", t.url, at)
+		j.require(!j.accepts(t.receiver, at) || j.isExcused(t.url, at), "1, named", t.url, at)
 	})
-	untold := func(at time.Duration) bool { return needs.at(at) == "critical" && !j.told(t, "critical", at) }
+	untold := func(at time.Duration) bool { return needs.at(at) == "critical" && !j.told(t, t.isOutageAlert, at) }
 	j.eachTimeAfter(t.simulatedCheck, limit, untold, func(at time.Duration) {
-		j.require(!j.accepts(t.receiver, at) || j.isExcused(t.url, at), "1, an outage is critical", t.url, at)
+		j.require(!j.accepts(t.receiver, at) || j.isExcused(t.url, at), "1, an outage has its severity", t.url, at)
 	})
 	undeliverable := func(at time.Duration) bool {
 		isRefused := j.has(at, t.receiver, rejects) && !j.usersAct(at, at)
@@ -119,7 +119,7 @@ func (j *judge) requireNamed(t target, needs samples) {
 	j.eachTimeAfter(t.simulatedCheck, limit+someMinutes, undeliverable, func(at time.Duration) {
 		j.require(len(j.to("heartbeat", at-judgeEvery, at)) == 0, "3, the heartbeat stops", t.url, at)
 		for _, other := range []string{"default", "team"} {
-			j.require(!j.accepts(other, at) || j.isOpen(other, "NotificationsFailing", "", at), "3, the others are told", other, at)
+			j.require(!j.accepts(other, at) || j.isOpen(other, "NotificationsFailing", anyAlert, at), "3, the others are told", other, at)
 		}
 	})
 }
@@ -160,13 +160,13 @@ func (j *judge) requireShareNamed(t target, needs samples) {
 			continue
 		}
 		forgets := j.happens(from, to, "", restore, wrongClock)
-		refused := j.happens(from, to, t.receiver, rejects) || j.happens(from, to, "default", rejects)
+		refused := j.happens(from, to, t.receiver, rejects)
 		if forgets || refused || j.mayBeSilenced(t.url, from, to) {
 			continue
 		}
-		named := j.wasOpen("default", t.url, from, to) || j.wasOpen(t.receiver, t.url, from, to)
+		named := j.wasOpen(t.receiver, t.url, from, to)
 		for at := from; at <= to && !named; at += judgeEvery {
-			named = j.told(t, "", at)
+			named = j.told(t, anyAlert, at)
 		}
 		j.require(named, "1, bad for a fifth of the time", t.url, to)
 	}
@@ -176,7 +176,7 @@ func (j *judge) requireNodeNamed(n node) {
 	untold := func(at time.Duration) bool {
 		missed := !j.connected(n, at) && !j.isDrained(n.name, at, at)
 		j.demands["1, a lost node is named"] += oneIf(missed)
-		return missed && !j.isOpen("default", n.name, "", at)
+		return missed && !j.isOpen("default", n.name, anyAlert, at)
 	}
 	j.eachTimeAfter(noCheck, someMinutes, untold, func(at time.Duration) {
 		j.require(!j.accepts("default", at) || j.isExcused(n.name, at), "1, a lost node is named", n.name, at)

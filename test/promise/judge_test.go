@@ -89,6 +89,8 @@ type judge struct {
 	// watched has the time with a leader and without a pause, by the name of the check. The name ""
 	// has all time with a leader.
 	watched map[string]timeline
+	// knownWitnesses caches the results of witnesses, which most targets share.
+	knownWitnesses map[viewpoint]witnessSet
 	// violations has the first violation of each kind and subject. demands counts what the judge
 	// has required, by rule.
 	violations map[string]string
@@ -98,7 +100,7 @@ type judge struct {
 func judgeMessages(w *world, messages []message) *judge {
 	j := &judge{
 		world: w, messages: messages, spans: map[string][]*span{}, watched: map[string]timeline{"": w.watchedTime("")},
-		violations: map[string]string{}, demands: map[string]int{},
+		violations: map[string]string{}, demands: map[string]int{}, knownWitnesses: map[viewpoint]witnessSet{},
 	}
 	for _, c := range w.checks {
 		j.watched[c.name] = w.watchedTime(c.name)
@@ -110,13 +112,19 @@ func judgeMessages(w *world, messages []message) *judge {
 	}
 	for _, t := range w.targets {
 		needs := sample(w.length, func(at time.Duration) string { return j.need(t, at) })
-		j.requireNamed(t, needs)
-		j.requireShareNamed(t, needs)
+		for _, receiver := range t.receivers() {
+			j.requireNamed(t.seenBy(receiver), needs)
+			j.requireShareNamed(t.seenBy(receiver), needs)
+		}
+		j.requireCoveredQuiet(t)
 		causes := j.targetCauses(t)
 		j.requireCauses(t.url, t.simulatedCheck, causes)
 		j.requireShortSpellsQuiet(t, causes)
 		j.requirePausesQuiet(t)
 		j.requireTrueDown(t)
+	}
+	for _, c := range w.checks {
+		j.requireDowntime(c)
 	}
 	for _, job := range w.jobs {
 		j.requireJob(job)
@@ -209,12 +217,27 @@ func (j *judge) to(receiver string, from, to time.Duration) (messages []message)
 	return messages
 }
 
-// isOpen reports whether a webhook has an open alert about a subject. An empty severity matches
-// all.
-func (j *judge) isOpen(receiver, subject, severity string, at time.Duration) bool {
+// isOpen reports whether a webhook has an open alert about a subject, whose labels suffice.
+func (j *judge) isOpen(receiver, subject string, suffices alertFilter, at time.Duration) bool {
 	return slices.ContainsFunc(j.spans[subject], func(s *span) bool {
-		return s.receiver == receiver && s.from <= at && at < s.to && strings.HasPrefix(s.Labels["severity"], severity)
+		return s.from <= at && at < s.to && s.receiver == receiver && suffices(s.Labels)
 	})
+}
+
+// alertFilter selects alerts by their labels.
+type alertFilter func(labels map[string]string) bool
+
+func anyAlert(map[string]string) bool { return true }
+
+// isOutageAlert selects the alerts about outages that are as severe as the check's own.
+func (c *simulatedCheck) isOutageAlert(labels map[string]string) bool {
+	isOutage := labels["alertname"] == "CheckDown" || labels["alertname"] == "ChecksUnconfirmed"
+	return isOutage && isAsSevere(labels["severity"], c.severity)
+}
+
+func isAsSevere(severity, other string) bool {
+	mild := []string{"warning", "info"}
+	return slices.Index(mild, severity) <= slices.Index(mild, other)
 }
 
 // wasOpen reports whether a webhook had an open alert about a subject at some moment of a time. An
@@ -247,9 +270,21 @@ func (j *judge) eachTimeAfter(c *simulatedCheck, duration time.Duration, holds f
 	}
 }
 
+// viewpoint is a time, and the zone that must probe a target.
+type viewpoint struct {
+	zone string
+	at   time.Duration
+}
+
+type witnessSet struct{ honest, claimingPass []node }
+
 // witnesses returns the nodes that may probe a target and can report: the honest ones, and one that
 // claims passes.
 func (j *judge) witnesses(t target, at time.Duration) (honest, claimingPass []node) {
+	key := viewpoint{t.from, at}
+	if known, ok := j.knownWitnesses[key]; ok {
+		return known.honest, known.claimingPass
+	}
 	for _, n := range j.nodes {
 		switch {
 		case !t.allows(n) || !j.connected(n, at):
@@ -259,6 +294,7 @@ func (j *judge) witnesses(t target, at time.Duration) (honest, claimingPass []no
 			honest = append(honest, n)
 		}
 	}
+	j.knownWitnesses[key] = witnessSet{honest, claimingPass}
 	return honest, claimingPass
 }
 

@@ -100,7 +100,8 @@ func (c *simulatedCheck) String() string {
 	if c.isJob() {
 		return fmt.Sprintf("job %s: period %v, scheduled %t, grace %v, alerts to %s", c.name, c.period, c.scheduled, c.grace, c.receiver)
 	}
-	return fmt.Sprintf("check %s: period %v, alert %t after %v to %s", c.name, c.period, !c.noAlert, c.alertAfter, c.receiver)
+	return fmt.Sprintf("check %s: period %v, alert %t after %v to %s, severity %q, answers %t",
+		c.name, c.period, !c.noAlert, c.alertAfter, c.receivers(), c.severity, c.answers)
 }
 
 func (p ping) String() string {

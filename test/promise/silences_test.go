@@ -177,10 +177,9 @@ func (j *judge) isExcused(subject string, at time.Duration) bool {
 // isTakenUnnamed reports whether a user has acknowledged an alert while a silence kept one of its
 // targets out of the message, and that acknowledgement still lasts. It applies to all targets of
 // the alert, so the end of the silence sends nothing.
-// An empty severity matches all.
-func (j *judge) isTakenUnnamed(url, severity string, at time.Duration) bool {
+func (j *judge) isTakenUnnamed(url string, suffices alertFilter, at time.Duration) bool {
 	return slices.ContainsFunc(j.takings, func(t taking) bool {
-		covers := slices.Contains(t.targets, url) && strings.HasPrefix(t.labels["severity"], severity)
+		covers := slices.Contains(t.targets, url) && suffices(t.labels)
 		if at < t.at || at > t.deleted || !covers || !j.mayBeSilenced(url, t.at, t.at) {
 			return false
 		}

@@ -42,6 +42,10 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 	quickly := func(w *world) { w.check("web").period = 5 * second }
 	patiently := func(w *world) { w.check("web").alertAfter = 5 * minute }
 	backup := func(w *world) { w.addJob("backup", 100*second, 30*second) }
+	answering := func(w *world) {
+		w.check("shop").answers = true
+		w.check("cart").answers = true
+	}
 	outage := during(6, 20, web1, refuses)
 	shortTerms := during(5, 18, "", takeover).flapping(3, 37)
 	for name, story := range map[string]struct {
@@ -115,6 +119,28 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		"dependency of another team": {
 			"aaa", func(w *world) { w.check("uplink").receiver = "team" }, []fault{during(6, 20, "uplink", refuses)},
 			"ChecksUnconfirmed shop1 shop2", 2,
+		},
+		"milder dependency": {"aaa", func(w *world) {
+			w.check("uplink").severity = "info"
+		}, []fault{during(6, 20, "uplink", refuses)}, "CheckDown uplink1, CheckDown uplink2, ChecksUnconfirmed shop1 shop2", 4},
+		"dependency that is probed seldom": {"aaa", func(w *world) {
+			answering(w)
+			w.check("uplink").period = 3 * minute
+			w.check("shop").alertAfter = 0
+		}, []fault{during(6, 20, "uplink", refuses)}, "CheckDown uplink1, CheckDown uplink2", 3},
+		"targets that are probed less often than their dependency": {"aaa", func(w *world) {
+			answering(w)
+			w.check("uplink").period = 5 * second
+			w.check("uplink").alertAfter = 0
+			w.check("shop").period = 3 * minute
+			w.check("shop").alertAfter = 0
+		}, []fault{during(6, 20, "uplink", refuses)}, "CheckDown uplink1, CheckDown uplink2", 2},
+		"dependency in a crash loop": {
+			"aaa", answering, []fault{during(6, 20, "uplink", refuses).flapping(80, 25)}, "CheckDown uplink1, CheckDown uplink2", 4,
+		},
+		"outage that outlasts its dependency": {
+			"aaa", answering, []fault{during(6, 12, "uplink", refuses), during(7, 20, "shop", refuses)},
+			"CheckDown shop1, CheckDown shop2, CheckDown uplink1, CheckDown uplink2", 5,
 		},
 		"no leader": {"aaa", nil, []fault{during(6, 9, "", takeover), during(6, 8, web2, refuses)}, "MonitoringGap MonitoringGap", 1},
 

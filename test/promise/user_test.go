@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/uptime/report"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -25,7 +26,10 @@ const (
 func (c *cluster) apply(from *simulatedCheck, at time.Duration) {
 	chk := &check.Check{
 		Meta: spec.Meta{Name: from.name, UID: from.name, Labels: map[string]string{appLabel: from.name}},
-		Spec: check.Spec{Probe: from.probe(), DependsOn: from.dependsOn, NoAlert: from.noAlert, Receivers: []string{from.receiver}},
+		Spec: check.Spec{Probe: from.probe(), DependsOn: from.dependsOn, NoAlert: from.noAlert, Receivers: from.receivers()},
+	}
+	if from.severity != "" {
+		chk.Labels["severity"] = from.severity
 	}
 	if !from.isJob() {
 		chk.Spec.AlertAfter = &from.alertAfter
@@ -87,6 +91,21 @@ func (c *cluster) stepDrain(f fault, at time.Duration) {
 		c.put(key, &spec.Node{Meta: spec.Meta{Name: f.subject}, Unschedulable: true, DrainEndTime: time.Now().Add(f.offset)})
 	case f.to:
 		c.put(key, &spec.Node{Meta: spec.Meta{Name: f.subject}})
+	}
+}
+
+// readReports reads the report of each check. A history begins with a month, so a wrong clock can
+// move some of its time into the month before.
+func (c *cluster) readReports() {
+	c.reports = map[string]report.Totals{}
+	for _, chk := range c.checks {
+		var sum report.Totals
+		name := spec.ObjectName{Namespace: "default", Name: chk.name}
+		for _, month := range []check.Month{check.MonthOf(c.start) - 1, check.MonthOf(c.start)} {
+			row, _ := c.leader.checks.Report(name, month, func(map[string]string) bool { return true })
+			sum.Add(row.Totals)
+		}
+		c.reports[chk.name] = sum
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/coordinator/uptime/report"
 )
 
 // Times in this package count from the start of the history.
@@ -29,8 +31,13 @@ type simulatedCheck struct {
 	period, alertAfter time.Duration
 	dependsOn          string
 	noAlert            bool
-	// receiver is the name of a webhook.
-	receiver string
+	// receiver is the name of a webhook. secondReceiver is another one, or "".
+	receiver, secondReceiver string
+	// severity is the check's label of that name, or "".
+	severity string
+	// answers is true if the targets refuse a request with the status 503, and false if they refuse
+	// the connection.
+	answers bool
 	// site is the zone of the targets, or "" for the internet. from is the zone that must probe
 	// them, or "".
 	site, from string
@@ -41,6 +48,13 @@ type simulatedCheck struct {
 }
 
 func (c *simulatedCheck) isJob() bool { return c.grace > 0 }
+
+func (c *simulatedCheck) receivers() []string {
+	if c.secondReceiver == "" {
+		return []string{c.receiver}
+	}
+	return []string{c.receiver, c.secondReceiver}
+}
 
 // allows reports whether a node may probe the check's targets.
 func (c *simulatedCheck) allows(n node) bool { return c.from == "" || c.from == n.zone }
@@ -56,6 +70,13 @@ func (c *simulatedCheck) nextRun(last time.Duration) time.Duration {
 type target struct {
 	*simulatedCheck
 	url string
+}
+
+// seenBy returns the target as if its check had only this receiver.
+func (t target) seenBy(receiver string) target {
+	c := *t.simulatedCheck
+	c.receiver, c.secondReceiver = receiver, ""
+	return target{&c, t.url}
 }
 
 type faultKind string
@@ -235,8 +256,12 @@ type world struct {
 	jobs    []target
 	faults  []fault
 	length  time.Duration
+	// start is when the history has begun to run.
+	start time.Time
 	// takings has the results of the acknowledgements, after the history has run.
 	takings []taking
+	// reports has the report of each check, after the history has run.
+	reports map[string]report.Totals
 }
 
 // newWorld returns a world with 12 targets and no faults. Its checks have the default settings.
