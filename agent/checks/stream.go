@@ -345,7 +345,13 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 	}
 	var settings *settings
 	if trial.GetTraceAddress() == "" {
-		settings = v.compile(keyOf(assignment), assignment)
+		// The node may have a check with these settings. The trial then uses the check's token, so
+		// that it agrees with the votes.
+		key := keyOf(assignment)
+		settings = v.compiled[key]
+		if settings == nil {
+			settings = v.compile(key, assignment)
+		}
 	}
 	for _, assigned := range assignment.GetTargets() {
 		respond := func(attempt *check.Attempt, path *check.Path) {

@@ -443,6 +443,25 @@ func TestTrialMakesOneAttemptAndKeepsNothing(t *testing.T) {
 	})
 }
 
+func TestTrialSharesTheTokenOfACheckWithItsSettings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		compiled := 0
+		f.voter.cfg.Compile = func(spec.CheckHandler, *check.Probe, map[string][]byte) AttemptFunc {
+			compiled++
+			return f.attempt
+		}
+		f.assign(&agentv1.CheckAssignments{Checks: []*agentv1.CheckAssignment{assignment("check", 1, 1, false)}})
+		f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trial{Trial: &agentv1.Trial{Check: assignment("trial", 1, 5, false)}}}
+		synctest.Wait()
+		f.locked(func() {
+			if compiled != 1 || len(f.attempts["trial0"]) != 1 {
+				t.Errorf("the settings were compiled %d times, with the attempts %v", compiled, f.attempts)
+			}
+		})
+	})
+}
+
 func TestTrialEndsWhenTheCoordinatorNoLongerCountsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, 1)

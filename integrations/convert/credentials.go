@@ -63,9 +63,6 @@ func (d *draft) takeUser(target string) string {
 
 // addHeaders returns a copy of the list with the request's headers at its end. It moves their
 // credentials into the vault.
-//
-// A password becomes a header too, and not http.basicAuth. With that field, the status 401 would
-// make the target Unknown instead of Down.
 func (d *draft) addHeaders(list []check.Header, v *vault) []check.Header {
 	headers := map[string]string{}
 	switch {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -210,6 +211,9 @@ func (a *attempt) explain(phase string, err error) *problem {
 		alert := strings.TrimPrefix(remote.Err.Error(), "tls: ")
 		p := failure(check.ReasonTLS, "%s: the target sent the alert %q", phase, alert)
 		p.refusesProtocol = strings.HasSuffix(alert, "no application protocol")
+		if a.sentCertificate() && slices.Contains(certificateAlerts, alert) {
+			p.reason = check.ReasonLogin
+		}
 		return p
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return failure(check.ReasonRefused, "%s: the connection was closed too early", phase)

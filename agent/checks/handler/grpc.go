@@ -81,7 +81,13 @@ func compileGRPC(p *Probe) (runFunc, error) {
 }
 
 func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error) error {
-	switch s := status.Convert(err); {
+	s := status.Convert(err)
+	reason := check.ReasonStatus
+	isRefusal := s.Code() == codes.Unauthenticated || s.Code() == codes.PermissionDenied
+	if isRefusal && a.sentCertificate() {
+		reason = check.ReasonLogin
+	}
+	switch {
 	case response.GetStatus() == healthpb.HealthCheckResponse_SERVING:
 		return nil
 	case err == nil:
@@ -98,11 +104,11 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	case a.result.StatusCode != 0 && a.result.HTTPVersion < 2:
 		return failure(check.ReasonStatus, "got the HTTP status %d over HTTP/1, but gRPC needs HTTP/2", a.result.StatusCode)
 	case a.result.StatusCode != 0:
-		return failure(check.ReasonStatus, "got the HTTP status %d instead of a gRPC response%s", a.result.StatusCode, a.evidence(s.Message()))
+		return failure(reason, "got the HTTP status %d instead of a gRPC response%s", a.result.StatusCode, a.evidence(s.Message()))
 	case s.Code() == codes.Unimplemented:
 		return failure(check.ReasonStatus, "the server does not have the service grpc.health.v1.Health")
 	default:
-		return failure(check.ReasonStatus, "got the error %s%s", s.Code(), a.evidence(s.Message()))
+		return failure(reason, "got the error %s%s", s.Code(), a.evidence(s.Message()))
 	}
 }
 

@@ -97,3 +97,17 @@ func TestGRPCSendsSchemeAndServerName(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+func TestGRPCRefusalOfAClientCertificateHasTheReasonLogin(t *testing.T) {
+	t.Parallel()
+	cfg := siteCert.config()
+	cfg.ClientAuth = tls.RequireAnyClientCert
+	refuse := func(any, grpc.ServerStream) error { return status.Error(codes.PermissionDenied, "text") }
+	s := grpc.NewServer(grpc.Creds(credentials.NewTLS(cfg)), grpc.UnknownServiceHandler(refuse))
+	l := listen(t, "127.0.0.1")
+	go s.Serve(l)
+	t.Cleanup(s.Stop)
+	client := testCA.issue("client", 90*day, "client.test")
+	testCheck{target: "grpcs://" + l.Addr().String()}.withTLS(check.TLS{}, "tls.crt", client.certPEM(), "tls.key", client.keyPEM()).
+		want(t, "Login: got the error PermissionDenied")
+}

@@ -185,8 +185,10 @@ type Probe struct {
 	env map[string]string
 	// confidential is the result of spec.IsConfidential.
 	confidential bool
-	tls          tlsSettings
-	run          runFunc
+	// usesTokens is true if a request has a login with OAuth.
+	usesTokens bool
+	tls        tlsSettings
+	run        runFunc
 }
 
 // Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the
@@ -237,6 +239,8 @@ type attempt struct {
 	// loginWait is the time that was spent on getting a token. It is not a part of the duration of
 	// an attempt that passes.
 	loginWait time.Duration
+	// grants has the tokens to which a server has responded.
+	grants []*grant
 	// relay describes the latest request through the proxy. It is nil before the first one.
 	relay *relay
 	// lapStart is when the current phase began.
@@ -250,6 +254,8 @@ type attempt struct {
 	// message. To leave room for it, the method evidence shortens its quote by the length of
 	// redirectedTo.
 	redirectedTo string
+	// redirectEnds has the last redirectedTo of each step and of the target's request.
+	redirectEnds string
 	// overrun is true if the check's assertions ran out of time and were stopped. Their result is
 	// then meaningless.
 	overrun bool
@@ -284,6 +290,14 @@ func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attemp
 
 // probe runs the handler, and completes the result.
 func (a *attempt) probe() {
+	if a.usesTokens {
+		a.probeWithTokens()
+	} else {
+		a.probeOnce()
+	}
+}
+
+func (a *attempt) probeOnce() {
 	r := a.result
 	defer func() {
 		// Several parsers read what the target sends. A bug in one of them must not end the agent.

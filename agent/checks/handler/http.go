@@ -205,6 +205,7 @@ func (h *httpProbe) run(a *attempt) error {
 		}
 		if next == nil {
 			if redirects > 0 {
+				a.redirectEnds += a.redirectedTo + " "
 				h.noteLastHop(a, at, err == nil)
 			}
 			return err
@@ -264,7 +265,7 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	if h.step != nil {
 		at.storeCookies(req, resp.Header["Set-Cookie"])
 	}
-	return nil, h.noteWithheldCredentials(a, at, h.judge(a, c, resp))
+	return nil, h.explainRefusal(a, at, h.judge(a, c, resp))
 }
 
 // roundTripHTTP1 sends a request, and reads the head of its response. It uses reader as the buffer.

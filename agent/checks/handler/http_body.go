@@ -165,7 +165,7 @@ func (a *attempt) shortenRead(c *conn, wait time.Duration) time.Time {
 // wrongStatus returns the failure for an unexpected status code. The message quotes the start of
 // the body if the body arrives within evidenceWait. For a redirect that the check does not follow,
 // it names the location instead.
-func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
+func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) *problem {
 	a.stopClock()
 	if to := a.unfollowedRedirect(resp); to != nil {
 		// The body of a redirect usually repeats the location, with its tokens.

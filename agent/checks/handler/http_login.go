@@ -3,6 +3,7 @@ package handler
 import (
 	"encoding/base64"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -10,17 +11,13 @@ import (
 )
 
 // This file adds a login to the requests of an attempt. http_login_oauth.go shares tokens between
-// attempts, and http_login_token.go requests them.
+// attempts, http_login_token.go requests them, and http_login_retry.go replaces old ones.
 
 // login is the compiled form of check.BasicAuth or check.OAuth2. It is safe for concurrent use.
 type login interface {
 	// authorize returns the credential for a request. variables has the values for the login's
 	// fields.
 	authorize(a *attempt, variables map[string]string) (credential, *problem)
-	// refused is called if a server has responded to a credential with 401. It returns the
-	// attempt's result, or nil if authorize can give a better credential. status is the failure
-	// that the response would cause without a login.
-	refused(a *attempt, sent credential, status *problem) *problem
 }
 
 // credential is what a login adds to a request.
@@ -37,65 +34,66 @@ func (p *Probe) compileLogin(h *check.HTTP) (login, error) {
 	case h.BasicAuth != nil:
 		return basicLogin{h.BasicAuth}, nil
 	case h.OAuth2 != nil:
+		p.usesTokens = true
 		return p.compileOAuth(h.OAuth2)
 	}
 	return nil, nil
 }
 
 // exchangeWithLogin is like exchange, and adds the login if the request goes to the origin of the
-// target or of its step. If the server refuses an old token, the request is sent once more with a
-// new one.
+// target or of its step.
 func (h *httpProbe) exchangeWithLogin(a *attempt, at *hop, variables map[string]string) (*hop, error) {
-	if h.login == nil {
+	at.authorization = ""
+	if h.login == nil || !isSameOrigin(&at.Target, a.origin()) {
 		return h.exchange(a, at)
 	}
-	if !isSameOrigin(&at.Target, a.origin()) {
-		at.authorization = ""
-		next, err := h.exchange(a, at)
-		if status := a.unauthorized(err); status != nil {
-			return nil, failure(status.reason, "%v; the login goes only to the scheme, host and port of its own URL", status)
-		}
-		return next, err
+	sent, fault := h.login.authorize(a, variables)
+	if fault != nil {
+		return nil, a.loginFailed(fault)
 	}
-	for isRetry := false; ; isRetry = true {
-		sent, fault := h.login.authorize(a, variables)
-		if fault != nil {
-			return nil, a.loginFailed(fault)
-		}
-		at.authorization = sent.header
-		start := time.Now()
-		phases := a.result.Phases
-		resolverWait := a.resolverWait
-		next, err := h.exchange(a, at)
-		status := a.unauthorized(err)
-		if status == nil {
-			return next, err
-		}
-		if verdict := h.login.refused(a, sent, status); verdict != nil {
-			return nil, verdict
-		}
-		if isRetry {
-			return nil, status
-		}
-		// The refused request was only a part of the login, so it does not count as the target's
-		// time.
-		a.result.Duration = 0
-		a.result.Phases = phases
-		a.resolverWait = resolverWait
-		a.countAsLogin(start)
+	at.authorization = sent.header
+	next, err := h.exchange(a, at)
+	if sent.grant != nil && a.result.StatusCode != 0 && !slices.Contains(a.grants, sent.grant) {
+		a.grants = append(a.grants, sent.grant)
 	}
+	return next, err
 }
 
-// unauthorized returns the failure of an exchange if its cause is the status 401, and otherwise
-// nil. A check may also expect that status.
-func (a *attempt) unauthorized(err error) *problem {
-	if err == nil || a.result.StatusCode != http.StatusUnauthorized {
-		return nil
+// hasCredentials reports whether the request may identify a user. A step with a body counts,
+// because it is usually a login.
+func (h *httpProbe) hasCredentials(p *Probe) bool {
+	if h.login != nil || h.bodyHasVariable || slices.ContainsFunc(h.Headers, p.isCredential) {
+		return true
 	}
-	if p := a.explain("response", err); p.reason == check.ReasonStatus {
-		return p
+	if h.step == nil {
+		return false
 	}
-	return nil
+	return h.body != "" || len(p.spec.Variables(h.step.URL)) > 0
+}
+
+func isRefusalStatus(status int32) bool {
+	return status == http.StatusUnauthorized || status == http.StatusForbidden
+}
+
+// explainRefusal returns the result of a response that was judged with err. An unexpected 401 or
+// 403 gets the reason Login if the server had the check's credentials. If a redirect has left them
+// behind, the message names that cause.
+func (h *httpProbe) explainRefusal(a *attempt, at *hop, err error) error {
+	if err == nil || !isRefusalStatus(a.result.StatusCode) {
+		return err
+	}
+	p := a.explain("response", err)
+	hasSession := a.flow != nil && slices.ContainsFunc(a.flow.passed, func(step *httpProbe) bool { return step.hasCredentials(a.Probe) })
+	switch {
+	case p.reason != check.ReasonStatus:
+	case h.login != nil && at.authorization == "":
+		p.message += "; the login goes only to the scheme, host and port of its own URL"
+	case !at.atOrigin && slices.ContainsFunc(h.Headers, a.isCredential):
+		p.message += "; the check's credentials go only to its own host"
+	case h.hasCredentials(a.Probe), hasSession, a.sentCertificate():
+		p.reason = check.ReasonLogin
+	}
+	return p
 }
 
 func isSameOrigin(x, y *check.Target) bool {
@@ -125,7 +123,7 @@ func (a *attempt) loginFailed(fault *problem) *problem {
 
 // loginFields expands the fields of a login, and keeps the first error.
 type loginFields struct {
-	spec      *check.Probe
+	*Probe
 	variables map[string]string
 	fault     *problem
 }
@@ -133,24 +131,28 @@ type loginFields struct {
 func (f *loginFields) expand(field, text string, escape check.Escape) string {
 	expanded, err := f.spec.Expand(text, f.variables, escape)
 	if err != nil && f.fault == nil {
-		f.fault = errored("%s: %v", field, err)
+		f.fault = f.unusableField(field, text, err)
 	}
 	return expanded
+}
+
+// unusableField returns the outcome for a field of a login whose text can't be expanded. If a
+// server has supplied a value, the attempt fails.
+func (p *Probe) unusableField(field, text string, err error) *problem {
+	if slices.ContainsFunc(p.spec.Variables(text), p.isExtracted) {
+		return failure(check.ReasonContent, "%s: %v", field, err)
+	}
+	return errored("%s: %v", field, err)
 }
 
 // basicLogin is the login with a name and a password.
 type basicLogin struct{ *check.BasicAuth }
 
 func (l basicLogin) authorize(a *attempt, variables map[string]string) (credential, *problem) {
-	fields := loginFields{spec: a.spec, variables: variables}
+	fields := loginFields{Probe: a.Probe, variables: variables}
 	name := fields.expand("basicAuth.username", l.Username, check.LoginName)
 	password := fields.expand("basicAuth.password", l.Password, check.LoginText)
 	return credential{header: basicHeader(name, password)}, fields.fault
-}
-
-// refused gives the outcome errored, because a wrong password proves nothing about the target.
-func (basicLogin) refused(*attempt, credential, *problem) *problem {
-	return errored("got 401, so the server refuses the username or the password of basicAuth")
 }
 
 func basicHeader(name, password string) string {

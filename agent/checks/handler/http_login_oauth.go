@@ -29,11 +29,17 @@ type oauthLogin struct {
 	mu sync.Mutex
 	// grants has the latest token request for each set of expanded fields.
 	grants *simplelru.LRU[tokenRequest, *grant]
+	// replacements has the recent requests that were meant to replace an old token, except for
+	// those that have helped.
+	replacements []*grant
 }
 
-// grant is one token request with its result. oauthLogin.mu guards its fields. Only usableUntil and
-// failedFor change after done is closed.
+// grant is one token request with its result. oauthLogin.mu guards its fields. Only those from
+// failedFor on change after done is closed.
 type grant struct {
+	login   *oauthLogin
+	request tokenRequest
+	began   time.Time
 	// done is closed when the request has ended. ended is zero until then.
 	done  chan struct{}
 	ended time.Time
@@ -42,10 +48,24 @@ type grant struct {
 	fault *problem
 	// usableUntil is when the next attempt must make a new request.
 	usableUntil time.Time
-	// failedFor has the targets for which the request has failed, or which have refused the token
-	// although it was new. The next attempt at such a target makes a new request, so that one
-	// failure never counts twice toward failureThreshold.
+	// failedFor has the targets for which the request has failed. The next attempt at such a target
+	// makes a new request, so that one failure never counts twice toward failureThreshold.
 	failedFor map[destination]bool
+	// answers has each target's usual answer to the token: the latest that has accepted it, or else
+	// the first.
+	answers map[destination]answer
+	// replacement is the latest request to replace the token, or nil.
+	replacement *grant
+	// postponedFor is a target whose attempt had no time left to replace the token. Its next
+	// attempt does that first.
+	postponedFor destination
+}
+
+func (l *oauthLogin) newGrant(request tokenRequest) *grant {
+	return &grant{
+		login: l, request: request, began: time.Now(), done: make(chan struct{}),
+		failedFor: map[destination]bool{}, answers: map[destination]answer{},
+	}
 }
 
 // destination identifies a target, or one of its addresses if the check probes all of them.
@@ -65,7 +85,7 @@ func (p *Probe) compileOAuth(settings *check.OAuth2) (login, error) {
 }
 
 func (l *oauthLogin) authorize(a *attempt, variables map[string]string) (credential, *problem) {
-	request, fault := expandTokenRequest(a.spec, l.OAuth2, variables)
+	request, fault := a.expandTokenRequest(l.OAuth2, variables)
 	if fault != nil {
 		return credential{}, fault
 	}
@@ -73,11 +93,12 @@ func (l *oauthLogin) authorize(a *attempt, variables map[string]string) (credent
 	for {
 		g, isNew := l.join(request, a.destination())
 		if isNew {
-			l.fetch(a, request, g)
+			l.fetch(a, g)
 		}
 		hasEnded := a.await(g)
 		switch {
 		case hasEnded && g.token != "":
+			g = g.replaceIfPostponed(a)
 			return credential{header: "Bearer " + g.token, grant: g}, nil
 		case hasEnded && g.fault != nil:
 			l.noteFailure(g, a.destination())
@@ -101,13 +122,14 @@ func (l *oauthLogin) join(request tokenRequest, to destination) (g *grant, isNew
 			return latest, false
 		}
 	}
-	g = &grant{done: make(chan struct{}), failedFor: map[destination]bool{}}
+	g = l.newGrant(request)
 	l.grants.Add(request, g)
 	return g, true
 }
 
-// fetch makes the request of a grant within the time of the attempt a.
-func (l *oauthLogin) fetch(a *attempt, request tokenRequest, g *grant) {
+// fetch makes the request of a grant within the time of the attempt a. Only a request that gets a
+// token replaces an earlier token.
+func (l *oauthLogin) fetch(a *attempt, g *grant) {
 	var (
 		token       string
 		usableUntil time.Time
@@ -121,10 +143,13 @@ func (l *oauthLogin) fetch(a *attempt, request tokenRequest, g *grant) {
 		g.fault = fault
 		g.usableUntil = usableUntil
 		g.ended = time.Now()
+		if token != "" {
+			l.grants.Add(g.request, g)
+		}
 		close(g.done)
 	}()
 	startsLate := time.Since(a.result.Time) > a.spec.Timeout/2
-	token, usableUntil, fault = request.send(l.server, a)
+	token, usableUntil, fault = g.request.send(l.server, a)
 	ranOutOfTime := startsLate && a.isOver()
 	switch {
 	case fault == nil:
@@ -166,25 +191,4 @@ func (l *oauthLogin) noteFailure(g *grant, to destination) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	g.failedFor[to] = true
-}
-
-// refused drops an old token. A target that refuses a new token has failed, because the token
-// server has accepted the credentials.
-func (l *oauthLogin) refused(a *attempt, sent credential, status *problem) *problem {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	g := sent.grant
-	isNew := !g.ended.Before(a.result.Time)
-	wasRefusedWhenNew := len(g.failedFor) > 0
-	if !isNew && !wasRefusedWhenNew {
-		g.usableUntil = time.Time{}
-		return nil
-	}
-	// Another token would not help. The other targets keep this one for a short time, so that they
-	// don't request one each.
-	g.failedFor[a.destination()] = true
-	if limit := g.ended.Add(shareFailureFor); limit.Before(g.usableUntil) {
-		g.usableUntil = limit
-	}
-	return failure(status.reason, "%v: the server refuses a new token", status)
 }

@@ -69,7 +69,7 @@ func TestLoginAtOIDCProvider(t *testing.T) {
 		c.HTTP.OAuth2.Scopes = []string{scope}
 		return c
 	}
-	const refuses = "errored: the token server refuses with "
+	const refuses = "Login: the token server responds with "
 	login(check.AuthBody, secret, "read").want(t, "ok: status 200")
 	login(check.AuthRawHeader, secret, "read").want(t, refuses+"401 (invalid_client): check clientID, clientSecret and authStyle")
 	login(check.AuthHeader, "wrong", "read").want(t, refuses+"401 (invalid_client)…")

@@ -54,6 +54,8 @@ type tokenIssuer struct {
 	// before is called first for each token request, unless it is nil. It returns false if it has
 	// responded itself.
 	before func(w http.ResponseWriter, r *http.Request, number int64) bool
+	// refuse responds to a token that the API does not accept. The default is a 401.
+	refuse http.HandlerFunc
 
 	requests, revoked, calls atomic.Int64
 }
@@ -72,7 +74,15 @@ func (s *tokenIssuer) api(w http.ResponseWriter, r *http.Request) {
 	s.calls.Add(1)
 	var number int64
 	fmt.Sscanf(r.Header.Get("Authorization"), "Bearer MARK%d", &number)
-	if number <= s.revoked.Load() || strings.HasPrefix(r.URL.Path, "/closed") {
+	switch {
+	case r.URL.Path == "/signin":
+	case r.URL.Path == "/moved":
+		http.Redirect(w, r, "/", http.StatusFound)
+	case number > s.revoked.Load() && !strings.HasPrefix(r.URL.Path, "/closed"):
+		w.Header().Set("X-User", "ada")
+	case s.refuse != nil:
+		s.refuse(w, r)
+	default:
 		http.Error(w, r.Header.Get("Authorization"), http.StatusUnauthorized)
 	}
 }
@@ -109,8 +119,8 @@ func TestBasicAuthSendsThePasswordUnchangedOrIsErrored(t *testing.T) {
 		}
 	})
 	withBasicAuth(target, "ada", loginSecret).want(t, "ok: status 200")
-	withBasicAuth(target, "ada", "MARK").want(t, "errored: got 401, so the server refuses the username or the password of basicAuth")
-	withBasicAuth(target, "guest", loginSecret).want(t, "Status: got 403, want 2xx")
+	withBasicAuth(target, "ada", "MARK").want(t, "Login: got 401, want 2xx")
+	withBasicAuth(target, "guest", loginSecret).want(t, "Login: got 403, want 2xx")
 	withBasicAuth(target, "ada", "MARK\n").
 		want(t, "errored: basicAuth.password: $(PASSWORD) must not contain control characters, such as a newline at its end")
 	withBasicAuth(target, "$(PASSWORD)", "a:b").want(t, "errored: basicAuth.username: $(PASSWORD) must not contain a colon")
@@ -219,20 +229,6 @@ func TestRevokedTokenCausesNoFailure(t *testing.T) {
 	}
 }
 
-func TestTargetsThatRefuseANewTokenFailAndShareIt(t *testing.T) {
-	issuer := new(tokenIssuer)
-	attempt := issuer.check(t).compileForPaths(patience)
-	for round := range int64(3) {
-		for i := range 10 {
-			wantResult(t, attempt(t.Context(), fmt.Sprint("/closed", i)), "Status: got 401, want 2xx: the server refuses a new token")
-		}
-		issuer.wantRequests(t, round+1)
-	}
-	if got := issuer.calls.Load(); got != 30 {
-		t.Errorf("got %d requests at the targets, want one for each attempt", got)
-	}
-}
-
 func TestTokenBelongsToItsCredentials(t *testing.T) {
 	issuer := new(tokenIssuer)
 	c := issuer.check(t)
@@ -307,25 +303,25 @@ func TestCanceledAttemptDoesNotFailTheOthers(t *testing.T) {
 }
 
 func TestTokenServerDecidesTheOutcomeAndShowsNoText(t *testing.T) {
-	const responds, refuses = "Login: the token server responds with ", "errored: the token server refuses with "
+	const responds = "Login: the token server responds with "
 	const broken = "Login: token server: "
 	server := func(status int, body string) string { return "http://" + serveHTTP(t, nil, respondsWith(status, body)) }
 	untrusted := (*identity)(nil).issue("MARK", day, "127.0.0.1").config()
 	for _, c := range []struct{ tokenURL, want string }{
 		{server(500, "MARK"), responds + "500"},
-		{server(503, `{"error": "invalid_client"}`), responds + "503 (invalid_client)"},
+		{server(503, `{"error": "invalid_client"}`), responds + "503 (invalid_client)…"},
 		{server(400, `{"error": "temporarily_unavailable"}`), responds + "400 (temporarily_unavailable)"},
 		{server(429, ""), responds + "429"},
-		{server(404, "MARK"), responds + "404, and without a token"},
+		{server(404, "MARK"), responds + "404"},
 		{server(200, "<p>MARK</p>"), responds + "200, and without a token"},
 		{server(200, `{"access_token": ""}`), responds + "200, and without a token"},
 		{server(200, `{"access_token": "MARK\r\nX: y"}`), "Login: the token server sent a token with control characters"},
-		{server(401, `{"error": "invalid_client", "error_description": "MARK"}`), refuses + "401 (invalid_client): check clientID, …"},
-		{server(400, `{"error": "invalid_scope"}`), refuses + "400 (invalid_scope)"},
-		{server(403, `{"error": "MARK"}`), refuses + "403"},
-		{server(200, `{"error": "MARK"}`), refuses + "200"},
+		{server(401, `{"error": "invalid_client", "error_description": "MARK"}`), responds + "401 (invalid_client): check clientID, …"},
+		{server(400, `{"error": "invalid_scope"}`), responds + "400 (invalid_scope)"},
+		{server(403, `{"error": "MARK"}`), responds + "403"},
+		{server(200, `{"error": "MARK"}`), responds + "200, and without a token"},
 		{"http://" + serve(t, repeats("HTTP/1.1 200 OK\r\n\r\n", "MARK")), broken + "body: larger than 64 KiB"},
-		{"http://" + serve(t, hangs(t, "HTTP/1.1 401 No\r\n\r\nMARK")), refuses + "401"},
+		{"http://" + serve(t, hangs(t, "HTTP/1.1 401 No\r\n\r\nMARK")), responds + "401"},
 		{"http://" + serve(t, says("MARK\r\n")), broken + "response: invalid status line"},
 		{"http://" + closedPort(t), broken + "connect: connection refused"},
 		{"http://missing.test", broken + "resolve: no such host"},
@@ -415,4 +411,36 @@ func TestSlowTokenServerIsNotTheTargetsFault(t *testing.T) {
 	c.target = "http://" + serve(t, hangs(t, ""))
 	c.Timeout = time.Second
 	c.want(t, "Login: … 1s")
+}
+
+func TestRefusalHasTheReasonLoginOnlyWithCredentials(t *testing.T) {
+	t.Parallel()
+	for status, reason := range map[int]string{401: "Login", 403: "Login", 404: "Status", 503: "Status"} {
+		address := serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != "/signin" {
+				w.WriteHeader(status)
+			}
+		})
+		site := "http://" + address
+		bearer := sending("Authorization", "Bearer a")
+		form := posting("application/x-www-form-urlencoded", "password=a")
+		for _, c := range []testCheck{
+			withBasicAuth(site, "ada", "a"),
+			withOAuth(site, "http://"+serveHTTP(t, nil, new(tokenIssuer).token)),
+			withHTTP(site, bearer),
+			withSteps(site, check.HTTP{}, check.Step{Name: "refused", URL: "/", HTTP: form}),
+			withSteps(site, check.HTTP{}, check.Step{Name: "gives no session", URL: "/signin", HTTP: form}),
+			{target: "ws://" + address, Probe: check.Probe{WebSocket: &check.WebSocket{Headers: bearer.Headers}}},
+		} {
+			c.want(t, fmt.Sprintf("%s: …got %d, …", reason, status))
+		}
+		withSteps(site, sending("X-Tenant", "a"), check.Step{Name: "x", URL: "/signin"}).want(t, "Status: …")
+		testCheck{target: "ws://" + address}.want(t, "Status: …")
+	}
+}
+
+func TestUnusableNameFromAServerFailsTheAttempt(t *testing.T) {
+	step := check.Step{Name: "x", URL: "/", Extract: []check.Extraction{{Name: "NAME", Regexp: ".+"}}}
+	withSteps("http://"+serveHTTP(t, nil, page("a:b")), check.HTTP{BasicAuth: &check.BasicAuth{Username: "$(NAME)"}}, step).
+		want(t, "Content: the target's request: basicAuth.username: $(NAME) must not contain a colon")
 }

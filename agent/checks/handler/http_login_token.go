@@ -28,8 +28,7 @@ const (
 	maxTokenResponse = 64 << 10
 	// maxTokenRedirects limits the redirects within the token server.
 	maxTokenRedirects = 3
-	// assumedTokenLife is the life of a token without an expiry. It needs a limit, because not all
-	// servers refuse an old token with 401.
+	// assumedTokenLife is the life of a token without an expiry.
 	assumedTokenLife = time.Hour
 	// maxRenewEarly limits how long before its expiry a token is replaced. A token must still be
 	// valid when it arrives at the target.
@@ -37,13 +36,12 @@ const (
 )
 
 var (
-	// refusalCodes and outageCodes are the only error codes that a message shows (RFC 6749, 4.1.2.1
-	// and 5.2, and RFC 8707).
-	refusalCodes = []string{
-		"access_denied", "invalid_client", "invalid_grant", "invalid_request", "invalid_scope", "invalid_target", "unauthorized_client",
-		"unsupported_grant_type",
+	// tokenErrorCodes are the only error codes that a message shows (RFC 6749, 4.1.2.1 and 5.2, and
+	// RFC 8707).
+	tokenErrorCodes = []string{
+		"access_denied", "invalid_client", "invalid_grant", "invalid_request", "invalid_scope", "invalid_target", "server_error",
+		"temporarily_unavailable", "unauthorized_client", "unsupported_grant_type",
 	}
-	outageCodes = []string{"server_error", "temporarily_unavailable"}
 
 	// fractionOfExpiry matches "expires_in" with a fraction, such as 3600.0. Its group is the text
 	// before the point.
@@ -59,12 +57,12 @@ type tokenRequest struct {
 	style  check.AuthStyle
 }
 
-func expandTokenRequest(probe *check.Probe, settings *check.OAuth2, variables map[string]string) (tokenRequest, *problem) {
-	server, err := probe.TokenServer(settings.TokenURL, variables)
+func (p *Probe) expandTokenRequest(settings *check.OAuth2, variables map[string]string) (tokenRequest, *problem) {
+	server, err := p.spec.TokenServer(settings.TokenURL, variables)
 	if err != nil {
-		return tokenRequest{}, errored("oauth2.tokenURL: %v", err)
+		return tokenRequest{}, p.unusableField("oauth2.tokenURL", settings.TokenURL, err)
 	}
-	fields := loginFields{spec: probe, variables: variables}
+	fields := loginFields{Probe: p, variables: variables}
 	params := url.Values{}
 	for _, name := range slices.Sorted(maps.Keys(settings.EndpointParams)) {
 		params.Set(name, fields.expand("oauth2.endpointParams", settings.EndpointParams[name], check.Verbatim))
@@ -254,20 +252,14 @@ func (t *tokenTransport) explainError(err error) *problem {
 // "error", or empty.
 func judgeTokenError(status int, code string) *problem {
 	got := strconv.Itoa(status)
-	if slices.Contains(refusalCodes, code) || slices.Contains(outageCodes, code) {
+	if slices.Contains(tokenErrorCodes, code) {
 		got += " (" + code + ")"
 	}
-	isOutage := status >= http.StatusInternalServerError || status == http.StatusTooManyRequests || slices.Contains(outageCodes, code)
-	hasRefusalStatus := status == http.StatusBadRequest || status == http.StatusUnauthorized || status == http.StatusForbidden
-	// Some servers refuse with the status 200 and a code of their own.
-	hasOwnCode := status/100 == 2 && code != ""
 	switch {
-	case isOutage:
-		return failure(check.ReasonLogin, "the token server responds with %s", got)
 	case code == "invalid_client":
-		return errored("the token server refuses with %s: check clientID, clientSecret and authStyle", got)
-	case hasRefusalStatus, hasOwnCode, slices.Contains(refusalCodes, code):
-		return errored("the token server refuses with %s", got)
+		return failure(check.ReasonLogin, "the token server responds with %s: check clientID, clientSecret and authStyle", got)
+	case status >= http.StatusBadRequest:
+		return failure(check.ReasonLogin, "the token server responds with %s", got)
 	case status/100 == 3:
 		return failure(check.ReasonLogin, "the token server redirects with %s: tokenURL must be the final URL", got)
 	}

@@ -51,18 +51,6 @@ func isSameOriginOrUpgrade(to, origin *check.Target) bool {
 	return isSameOrigin(to, origin) || isUpgrade
 }
 
-// noteWithheldCredentials adds the likely cause to a failure if another server has refused a
-// request without the check's credentials.
-func (h *httpProbe) noteWithheldCredentials(a *attempt, at *hop, err error) error {
-	isRefusal := a.result.StatusCode == http.StatusUnauthorized || a.result.StatusCode == http.StatusForbidden
-	if err == nil || at.atOrigin || !isRefusal || !slices.ContainsFunc(h.Headers, a.isCredential) {
-		return err
-	}
-	p := a.explain("response", err)
-	p.message += "; the check's credentials go only to its own host"
-	return p
-}
-
 // withoutBodyHeaders returns a copy of the headers for a request that has lost its body at a
 // redirect.
 func withoutBodyHeaders(header http.Header) http.Header {

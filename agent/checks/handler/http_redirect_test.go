@@ -166,7 +166,7 @@ func TestRefusalAfterRedirectSaysThatCredentialsStayedBehind(t *testing.T) {
 	withHeader := func(name string) check.HTTP { return check.HTTP{Headers: []check.Header{{Name: name, Value: "mine"}}} }
 	withHTTP(redirects, withHeader("X-Api-Key")).want(t, "Status: got 401, want 2xx; the check's credentials go only to its own host (after …")
 	withHTTP(redirects, withHeader("X-Tenant")).want(t, "Status: got 401, want 2xx (after …")
-	withHTTP(refuses, withHeader("X-Api-Key")).want(t, "Status: got 401, want 2xx")
+	withHTTP(refuses, withHeader("X-Api-Key")).want(t, "Login: got 401, want 2xx")
 }
 
 func TestInvalidLocationIsShownWithoutItsTokens(t *testing.T) {

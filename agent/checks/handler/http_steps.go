@@ -46,6 +46,8 @@ type flow struct {
 	host string
 	// login is the check's login, or nil.
 	login login
+	// passed has the steps that have passed.
+	passed []*httpProbe
 	// request names the current request for messages, as in `step "login"`. It is empty after all
 	// requests have passed.
 	request string
@@ -117,10 +119,12 @@ func (p *Probe) usesExtracted(h *check.HTTP) bool {
 	for _, header := range h.Headers {
 		names = append(names, p.spec.Variables(header.Value)...)
 	}
-	return slices.ContainsFunc(names, func(name string) bool {
-		_, inEnv := p.env[name]
-		return !inEnv
-	})
+	return slices.ContainsFunc(names, p.isExtracted)
+}
+
+func (p *Probe) isExtracted(variable string) bool {
+	_, inEnv := p.env[variable]
+	return !inEnv
 }
 
 func (s *stepsProbe) run(a *attempt) error {
@@ -141,7 +145,7 @@ func (s *stepsProbe) run(a *attempt) error {
 func (s *stepsProbe) runRequests(a *attempt) error {
 	results := make([]check.StepResult, 0, len(s.steps))
 	a.result.Steps = &results
-	for _, h := range s.steps {
+	for i, h := range s.steps {
 		a.beginRequest(stepName(h.step.Step))
 		began := a.lapStart.Sub(a.result.Time)
 		loginWait := a.loginWait
@@ -156,6 +160,7 @@ func (s *stepsProbe) runRequests(a *attempt) error {
 		if err != nil || a.overrun {
 			return err
 		}
+		a.flow.passed = s.steps[:i+1]
 	}
 	a.beginRequest(targetRequest)
 	return s.target.runInFlow(a)

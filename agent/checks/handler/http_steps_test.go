@@ -395,7 +395,7 @@ func TestFailedLoginNamesItsStep(t *testing.T) {
 	t.Parallel()
 	site := "http://" + serveHTTP(t, nil, respondsWith(http.StatusUnauthorized, ""))
 	for c, want := range map[*testCheck]string{
-		new(withBasicAuth(site, "ann", "wrong")):      `errored: step "x": got 401…`,
+		new(withBasicAuth(site, "ann", "wrong")):      `Login: step "x": got 401…`,
 		new(withOAuth(site, "http://"+closedPort(t))): `Login: step "x": token server: connect: connection refused`,
 	} {
 		c.HTTPSteps = []check.Step{{Name: "x", URL: "/"}}

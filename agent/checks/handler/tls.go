@@ -315,6 +315,16 @@ func (a *attempt) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certifica
 	return &a.tls.client, nil
 }
 
+// certificateAlerts are the names in crypto/tls of the alerts with which a server refuses a
+// client's certificate (RFC 8446, section 6.2).
+var certificateAlerts = []string{
+	"access denied", "bad certificate", "error decrypting message", "expired certificate", "revoked certificate", "unknown certificate",
+	"unknown certificate authority", "unsupported certificate",
+}
+
+// sentCertificate reports whether the latest handshake has sent the check's client certificate.
+func (a *attempt) sentCertificate() bool { return a.clientRequested && a.tls.clientChain != nil }
+
 // checkOwnDates returns an error if a certificate from the check's Secret is outside its validity
 // period. The parameter key names the Secret's entry that contains the certificate, such as
 // "tls.crt".

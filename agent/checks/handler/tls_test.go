@@ -234,7 +234,7 @@ func TestUnusableTLSSecretIsErrored(t *testing.T) {
 // With TLS 1.3, the client's handshake ends before the server has judged the client's certificate.
 // In our trials, HAProxy 2.6 and Go 1.26.8 sent their alert only after that, and a failed write
 // could hide it.
-func TestMissingClientCertificateIsReported(t *testing.T) {
+func TestMissingOrRefusedClientCertificateIsReported(t *testing.T) {
 	t.Parallel()
 	cfg := siteCert.config()
 	cfg.ClientAuth, cfg.ClientCAs = tls.RequireAndVerifyClientCert, testCA.pool()
@@ -250,6 +250,8 @@ func TestMissingClientCertificateIsReported(t *testing.T) {
 			c.withTLS(check.TLS{}, "ca.crt", testCA.certPEM()).
 				want(t, `TLS: …: the target sent the alert "certificate required"`+clientHint)
 		}
+		stranger := (*identity)(nil).issue("stranger", 90*day, "client.test")
+		c.withTLS(check.TLS{}, "tls.crt", stranger.certPEM(), "tls.key", stranger.keyPEM()).want(t, "Login: …: the target sent the alert …")
 		c.withTLS(check.TLS{}, "tls.crt", client.certPEM(), "tls.key", client.keyPEM()).want(t, "ok: …")
 	}
 }

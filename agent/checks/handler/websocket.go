@@ -132,10 +132,19 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 		return nil, err
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols {
-		return nil, s.wrongStatus(s.conn, resp, "101")
+		p := s.wrongStatus(s.conn, resp, "101")
+		if isRefusalStatus(s.result.StatusCode) && s.hasCredentials() {
+			p.reason = check.ReasonLogin
+		}
+		return nil, p
 	}
 	resp.Body = s
 	return resp, nil
+}
+
+func (s *webSocketSession) hasCredentials() bool {
+	headers := cmp.Or(s.spec.WebSocket, &check.WebSocket{}).Headers
+	return s.sentCertificate() || slices.ContainsFunc(headers, s.isCredential)
 }
 
 // Read returns the bytes after the response's header.
