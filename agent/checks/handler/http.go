@@ -258,6 +258,9 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	if err != nil {
 		return nil, h.suggestVersion(a, c, err)
 	}
+	if h.step != nil {
+		a.flow.responses = append(a.flow.responses, stepResponse{cookieURL(req), resp.Header})
+	}
 	if slices.Contains([]int{301, 302, 303, 307, 308}, resp.StatusCode) && !h.NoRedirects && resp.Header.Get("Location") != "" {
 		at.storeCookies(req, resp.Header["Set-Cookie"])
 		return a.redirect(at, resp)
@@ -399,7 +402,7 @@ func (h *httpProbe) judge(a *attempt, c *conn, resp *http.Response) error {
 		return err
 	}
 	if h.step != nil {
-		if err := h.step.extractFromHeader(a, resp.Header); err != nil {
+		if err := h.step.extractFromHeaders(a); err != nil {
 			return err
 		}
 	}

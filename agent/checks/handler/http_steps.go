@@ -53,6 +53,8 @@ type flow struct {
 	request string
 	// origin is where the current request goes before its redirects.
 	origin *check.Target
+	// responses has the responses to the current step, in order.
+	responses []stepResponse
 }
 
 func stepName(step *check.Step) string { return fmt.Sprintf("step %q", step.Name) }
@@ -173,6 +175,7 @@ func (a *attempt) beginRequest(name string) {
 	*r = check.Attempt{Time: r.Time, Phases: r.Phases, CertificateExpiry: r.CertificateExpiry, Steps: r.Steps}
 	a.flow.request = name
 	a.flow.origin = a.target
+	a.flow.responses = nil
 	a.redirectedTo = ""
 	a.clientRequested = false
 	a.lapStart = time.Now()

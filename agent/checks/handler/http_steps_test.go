@@ -177,7 +177,8 @@ func TestFailureNamesItsStepAndShowsNoValue(t *testing.T) {
 		{extract("/html", check.Extraction{JSON: ".token"}), `Content: step "x": extract V: the body is not JSON`},
 		{extract("/html", check.Extraction{Regexp: "/p(x)?"}), `Content: step "x": extract V: found no value…`},
 		{extract("/", check.Extraction{Header: "X"}), `Content: step "x": extract V: found no value for the header X`},
-		{extract("/moved", check.Extraction{Header: "Location"}), `Content: step "x": extract V: …followRedirects: false…`},
+		{extract("/moved", check.Extraction{Header: "Location", Regexp: "z"}), `Content: step "x": extract V: …in the header Location…`},
+		{extract("/", check.Extraction{Cookie: "c"}), `Content: step "x": extract V: found no value for the cookie c`},
 		{extract("/long", check.Extraction{Regexp: "^token=(?:.{1000})"}), `Status: the target's request: got 500, want 2xx`},
 		{extract("/long", check.Extraction{JSON: ".token"}), `errored: step "x": extract V is undecided…`},
 	} {

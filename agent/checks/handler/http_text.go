@@ -1,7 +1,6 @@
 package handler
 
 import (
-	"cmp"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -35,6 +34,7 @@ type bodyText struct {
 	// garbled is true if the non-ASCII characters may be decoded wrongly. opaque is true if even
 	// the ASCII characters may be decoded wrongly.
 	garbled, opaque bool
+	isHTML          bool
 }
 
 // decodeText converts a body to UTF-8. A byte order mark wins over a declared charset.
@@ -58,7 +58,16 @@ func decodeText(raw string, header http.Header, cut bool) bodyText {
 	// A zero byte at the start of a text indicates UTF-32, or UTF-16 that is not declared.
 	isWide := strings.Contains(excerpt.Head(text, 4), "\x00") && textType.MatchString(contentType)
 	isUnreadable := isUnknown && hasInvalid
-	return bodyText{text: text, cut: cut, garbled: isUnknown || hasInvalid, opaque: isUnreadable || isWide}
+	return bodyText{text: text, cut: cut, garbled: isUnknown || hasInvalid, opaque: isUnreadable || isWide, isHTML: isHTML(raw, contentType)}
+}
+
+// isHTML reports whether a browser reads a body as HTML. contentType is in lower case, and may be
+// empty.
+func isHTML(raw, contentType string) bool {
+	if contentType == "" {
+		contentType = http.DetectContentType([]byte(excerpt.Head(raw, 512)))
+	}
+	return strings.Contains(contentType, "html")
 }
 
 // declaredCharset returns the label of a body's charset. The default is UTF-8.
@@ -76,7 +85,7 @@ func declaredCharset(raw, contentType string) string {
 		// Use the charset of the XML declaration, unless it is UTF-16. A declaration of UTF-16 must
 		// be wrong here, because xmlCharset can't match a body that is really in UTF-16.
 		return inXML[1]
-	case strings.Contains(cmp.Or(contentType, http.DetectContentType([]byte(start))), "html"):
+	case isHTML(raw, contentType):
 		// Without a <meta> tag, DetermineEncoding would guess windows-1252 for ASCII text. The
 		// added "é" makes it guess UTF-8.
 		_, name, _ := charset.DetermineEncoding([]byte("é "+start), "")
