@@ -204,6 +204,12 @@ func (h *httpProbe) run(a *attempt) error {
 				a.result.StatusCode)
 		}
 		if next == nil {
+			if h.step != nil {
+				a.flow.pages = append(a.flow.pages, origin.URL)
+				if !h.hasCredentials(a.Probe) && !a.hasSession() {
+					a.flow.pages = append(a.flow.pages, at.URL)
+				}
+			}
 			if redirects > 0 {
 				a.redirectEnds += a.redirectedTo + " "
 				h.noteLastHop(a, at, err == nil)

@@ -71,6 +71,11 @@ func (h *httpProbe) hasCredentials(p *Probe) bool {
 	return h.body != "" || len(p.spec.Variables(h.step.URL)) > 0
 }
 
+// hasSession reports whether an earlier step of the attempt has sent credentials.
+func (a *attempt) hasSession() bool {
+	return a.flow != nil && slices.ContainsFunc(a.flow.passed, func(step *httpProbe) bool { return step.hasCredentials(a.Probe) })
+}
+
 func isRefusalStatus(status int32) bool {
 	return status == http.StatusUnauthorized || status == http.StatusForbidden
 }
@@ -83,14 +88,13 @@ func (h *httpProbe) explainRefusal(a *attempt, at *hop, err error) error {
 		return err
 	}
 	p := a.explain("response", err)
-	hasSession := a.flow != nil && slices.ContainsFunc(a.flow.passed, func(step *httpProbe) bool { return step.hasCredentials(a.Probe) })
 	switch {
 	case p.reason != check.ReasonStatus:
 	case h.login != nil && at.authorization == "":
 		p.message += "; the login goes only to the scheme, host and port of its own URL"
 	case !at.atOrigin && slices.ContainsFunc(h.Headers, a.isCredential):
 		p.message += "; the check's credentials go only to its own host"
-	case h.hasCredentials(a.Probe), hasSession, a.sentCertificate():
+	case h.hasCredentials(a.Probe), a.hasSession(), a.sentCertificate():
 		p.reason = check.ReasonLogin
 	}
 	return p

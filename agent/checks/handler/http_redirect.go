@@ -93,7 +93,8 @@ func (h *httpProbe) noteLastHop(a *attempt, last *hop, passed bool) {
 	isNamed := h.namesHost(a, last.Host)
 	// A login page also passes an assertion that only forbids a text.
 	requiresContent := len(h.FailIfBodyNotMatchesRegexp)+len(h.JSON)+len(h.FailIfHeaderNotMatches) > 0
-	a.result.PassedElsewhere = passed && !isNamed && !requiresContent
+	mayBeLoginPage := !isNamed || a.isPageOfStep(last.URL)
+	a.result.PassedElsewhere = passed && mayBeLoginPage && !requiresContent
 	switch {
 	case !a.confidential:
 		a.result.LastURL = a.hideCookies(a.redirectedTo)
@@ -103,6 +104,19 @@ func (h *httpProbe) noteLastHop(a *attempt, last *hop, passed bool) {
 		a.result.LastURL = last.URL.Scheme + "://" + last.URL.Host + a.pathOfStep(last.URL)
 	}
 	a.result.LastURL = excerpt.Truncate(excerpt.OneLine(a.result.LastURL), check.MaxLastURL)
+}
+
+// isPageOfStep reports whether a URL is one of flow.pages, and is not the target's own page.
+func (a *attempt) isPageOfStep(u *url.URL) bool {
+	isSame := func(other *url.URL) bool {
+		return strings.EqualFold(u.Hostname(), other.Hostname()) && pagePath(u) == pagePath(other)
+	}
+	return a.flow != nil && !isSame(a.target.URL) && slices.ContainsFunc(a.flow.pages, isSame)
+}
+
+// pagePath returns a URL's path without its parameters and its final slash.
+func pagePath(u *url.URL) string {
+	return strings.TrimSuffix(pathParameter.ReplaceAllString(u.Path, ""), "/")
 }
 
 // pathOfStep returns the path of a URL if a step has that path without a variable, and otherwise

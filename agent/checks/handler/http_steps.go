@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/cookiejar"
+	"net/url"
 	"slices"
 	"time"
 
@@ -48,6 +49,9 @@ type flow struct {
 	login login
 	// passed has the steps that have passed.
 	passed []*httpProbe
+	// pages has the URLs that may be the flow's login page: those of the steps, and those to which
+	// the site has redirected a step before the login.
+	pages []*url.URL
 	// request names the current request for messages, as in `step "login"`. It is empty after all
 	// requests have passed.
 	request string

@@ -403,3 +403,22 @@ func TestFailedLoginNamesItsStep(t *testing.T) {
 		c.want(t, want)
 	}
 }
+
+func TestFlowThatEndsOnItsLoginPageIsMarked(t *testing.T) {
+	t.Parallel()
+	site := "http://" + serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {
+		if to := r.URL.Query().Get("to"); to != "" {
+			http.Redirect(w, r, to, http.StatusFound)
+		}
+	})
+	form := check.Step{Name: "form", URL: "/start?to=/signin"}
+	login := check.Step{Name: "login", URL: "/session?to=/home", HTTP: posting("text/plain", "a")}
+	for path, want := range map[string]bool{
+		"/orders?to=/signin": true, "/orders?to=/session/?next=1": true, "/orders?to=/signin%3Bjsessionid=1": true,
+		"/orders": false, "/orders?to=/home": false, "/start?to=/start/": false,
+	} {
+		if r := withSteps(site+path, check.HTTP{}, form, login).want(t, "ok: …"); r.PassedElsewhere != want {
+			t.Errorf("%s: got %+v, want PassedElsewhere=%t", path, r, want)
+		}
+	}
+}
