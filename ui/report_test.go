@@ -19,7 +19,7 @@ const november = `month: "2026-11" running_month: "2026-12"
 	reports {namespace: "default" name: "api-eu" display_name: "Orders <API>" targets: 2 objective: 99.95 uptime: 0.998
 		start_time {seconds: 1793491200} end_time {seconds: 1796083200} measured {seconds: 2577479} downtime {seconds: 3912}
 		excluded {seconds: 14521} paused {seconds: 14400} error_budget {seconds: 1288} error_budget_left {seconds: -2624}
-		outage_count: 120 outages_incomplete: true
+		outage_count: 120 outages_incomplete: true dependency_down {seconds: 121}
 		outages {target: "https://secret.test/" node: "secret"
 			start_time {seconds: 1794000000} end_time {seconds: 1794003000} duration {seconds: 3000}}
 		outages {start_time {seconds: 1796082000} end_time {seconds: 1796083200} duration {seconds: 412} count: 7}}
@@ -45,6 +45,7 @@ func TestReportHasDisplayNamesAndNoInternals(t *testing.T) {
 		for _, want := range []string{
 			"November 2026", "Orders &lt;API&gt;", "99.848%", "below 99.95%", "-43m 44s", "4h maintenance", "meets 99.9%",
 			"This list is incomplete", "Nov 12, 11:33:20 to the end of the month", "mean of 2 targets", "customer: acme",
+			"2m 1s without an answer while a dependency was down",
 		} {
 			if !strings.Contains(sheet, want) {
 				t.Errorf("the report lacks %q:\n%s", want, sheet)

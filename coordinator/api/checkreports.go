@@ -86,7 +86,7 @@ func encodeReport(row *report.Row) *musterv1.CheckReport {
 		StartTime: timestamppb.New(f.Start), EndTime: timestamppb.New(f.End), Targets: f.Targets,
 		Uptime:   check.Measurement{Measured: f.Measured, Down: f.Down}.Uptime(),
 		Measured: durationpb.New(f.Measured), Downtime: durationpb.New(f.Down),
-		Excluded: durationpb.New(f.Excluded), Paused: durationpb.New(f.Paused),
+		Excluded: durationpb.New(f.Excluded), Paused: durationpb.New(f.Paused), DependencyDown: durationpb.New(f.DependencyDown),
 		Objective: row.Objective, OutageCount: row.OutageCount, OutagesIncomplete: f.Incomplete,
 	}
 	if row.Objective > 0 && pb.Uptime != nil {

@@ -38,6 +38,8 @@ type calendarFixture struct {
 	created int
 	// votes has the vote for each URL. The default is a pass.
 	votes map[string]check.Vote
+	// reason is that of all attempts. The default is ReasonRefused.
+	reason check.Reason
 }
 
 func startAt(t *testing.T, when time.Time) *calendarFixture {
@@ -84,6 +86,15 @@ func (f *calendarFixture) set(name string, objective float64, urls ...string) {
 	f.put(key, c)
 }
 
+// edit changes a copy of a check, and stores it. change must replace the maps and slices that it
+// changes.
+func (f *calendarFixture) edit(name string, change func(*check.Check)) {
+	edited := *f.checks[name]
+	change(&edited)
+	f.checks[name] = &edited
+	f.put(store.Checks.Key(nameOf(name)), &edited)
+}
+
 // probe makes the node report all targets. A vote has begun the given time ago.
 func (f *calendarFixture) probe(age time.Duration) {
 	outcomes := map[check.Vote]spec.Outcome{
@@ -95,7 +106,7 @@ func (f *calendarFixture) probe(age time.Duration) {
 			_, targets := table.Assignment("n1", nameOf(name))
 			for _, target := range targets {
 				vote := cmp.Or(f.votes[target.URL], check.VotePass)
-				attempt := &check.Attempt{Time: now, Outcome: outcomes[vote], Reason: check.ReasonRefused}
+				attempt := &check.Attempt{Time: now, Outcome: outcomes[vote], Reason: cmp.Or(f.reason, check.ReasonRefused)}
 				table.Observe("n1", check.VoteReport{Handle: target.Handle, Vote: vote, Since: now.Add(-age), Attempt: attempt}, now)
 			}
 		}
@@ -448,6 +459,35 @@ func TestMonthKeepsItsLongestOutagesWhateverFollows(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestFailureDuringAnOutageOfTheDependencyIsDowntimeOrNamed(t *testing.T) {
+	const length = 2 * time.Minute
+	for reason, down := range map[check.Reason]time.Duration{
+		check.ReasonStatus: length, check.ReasonContent: length, check.ReasonCertificate: length,
+		check.ReasonTimeout: 0, check.ReasonUnreachable: 0, check.ReasonDNS: 0,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := startAt(t, february.Start())
+			f.reason = reason
+			f.set("db", 0, "http://db/")
+			f.set("shop", 99.9, shopURL)
+			f.edit("shop", func(c *check.Check) { c.Spec.DependsOn = "db" })
+			f.pass(time.Minute)
+			f.votes["http://db/"], f.votes[shopURL] = check.VoteFail, check.VoteFail
+			f.pass(length / 2)
+			f.takeOver(time.Hour)
+			f.outage(length/2, shopURL)
+			for range 2 {
+				f.takeOver(0)
+				if _, got := f.report("shop", february); got.Down != down || got.DependencyDown != length-down {
+					t.Errorf("%s: got %+v, want %v Down", reason, got, down)
+				}
+				f.set("shop", 0)
+				f.pass(0)
+			}
+		})
+	}
 }
 
 func TestOutageIsCutAtTheBorderOfTheMonth(t *testing.T) {

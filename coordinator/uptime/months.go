@@ -19,6 +19,8 @@ type Month struct {
 	// Down is a part of Measured. Paused and Unknown are the rest of the time, and Unknown includes
 	// the gaps.
 	Measured, Down, Paused, Unknown time.Duration
+	// DependencyDown is the part of Unknown that has the reason Dependency.
+	DependencyDown time.Duration
 	// OutageCount includes the outages that were dropped. Outages has the others, cut at From and
 	// To.
 	OutageCount int32
@@ -36,13 +38,14 @@ func (p *Past) Month(cal Calendar, month check.Month, end time.Time) Month {
 			sum.Down = max(0, sum.Down+counted.Down)
 			sum.Paused = max(0, sum.Paused+counted.Paused)
 			sum.Unknown = max(0, sum.Unknown+counted.Unknown)
+			sum.DependencyDown = max(0, sum.DependencyDown+counted.DependencyDown)
 		}
 	}
 	from := spec.Earlier(spec.Later(p.monthsSince, month.Start()), month.End())
 	to := spec.Later(spec.Earlier(end, month.End()), from)
 	result := Month{
 		From: from, To: to, Measured: max(to.Sub(from)-sum.Paused-sum.Unknown, sum.Down),
-		Down: sum.Down, Paused: sum.Paused, Unknown: sum.Unknown, OutageCount: sum.Outages,
+		Down: sum.Down, Paused: sum.Paused, Unknown: sum.Unknown, DependencyDown: sum.DependencyDown, OutageCount: sum.Outages,
 	}
 	if sum.Down > 0 {
 		result.Outages = p.outagesBetween(cal, from, to, end, sum.Down)
@@ -90,6 +93,8 @@ func (p *Past) countState(cal Calendar, transitions []check.Transition, month ch
 	if state.Paused {
 		counters.Unknown = timeInGaps(cal.Gaps, from, to)
 		counters.Paused = to.Sub(from) - counters.Unknown
+	} else if state.Reason == check.ReasonDependency {
+		counters.DependencyDown = to.Sub(from) - timeInGaps(cal.Gaps, from, to)
 	}
 	if counters.Down > 0 && !cal.continuesOutageSince(transitions, spec.Later(month.Start(), p.monthsSince)) {
 		counters.Outages = 1
@@ -121,6 +126,7 @@ func addMonth(months []check.MonthSummary, added check.MonthSummary, sign int32)
 	months[i].Down += time.Duration(sign) * added.Down
 	months[i].Paused += time.Duration(sign) * added.Paused
 	months[i].Unknown += time.Duration(sign) * added.Unknown
+	months[i].DependencyDown += time.Duration(sign) * added.DependencyDown
 	if months[i] == empty {
 		return slices.Delete(months, i, i+1)
 	}

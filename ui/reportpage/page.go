@@ -62,6 +62,7 @@ type Row struct {
 	Targets, OutageCount             int32
 	Uptime, Objective                string
 	Measured, Excluded, Paused, Down string
+	DependencyNote                   string
 	Budget, BudgetLeft               string
 	Missed, Incomplete               bool
 	Outages                          []Outage
@@ -165,6 +166,7 @@ func newRow(c *musterv1.CheckReport, month check.Month) Row {
 		Title: cmp.Or(c.GetDisplayName(), c.GetName()), Targets: c.GetTargets(), Uptime: report.Percent(c), Objective: report.Objective(c),
 		Measured: report.Duration(c.GetMeasured(), " "), Excluded: report.Duration(c.GetExcluded(), " "),
 		Down: report.Duration(c.GetDowntime(), " "), OutageCount: c.GetOutageCount(), Incomplete: c.GetOutagesIncomplete(),
+		DependencyNote: report.DependencyNote(c, " "),
 	}
 	if !c.GetStartTime().AsTime().Equal(month.Start()) || !c.GetEndTime().AsTime().Equal(month.End()) {
 		row.Period = at(c.GetStartTime()) + " to " + at(c.GetEndTime())

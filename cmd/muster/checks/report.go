@@ -44,7 +44,7 @@ BUDGET-LEFT is the downtime that spec.objective allows in the measured time, min
 			}
 			c.Warnings = append(c.Warnings, r.Warnings...)
 			if outages {
-				c.Warnings = append(c.Warnings, incompleteLists(r)...)
+				c.Warnings = append(c.Warnings, outageWarnings(r)...)
 			}
 			return printReport(o, r, outages)
 		}),
@@ -76,18 +76,24 @@ func readReport(ctx context.Context, o *command.Options, c *object.Client, month
 	return r, err
 }
 
-// incompleteLists returns a warning if the list of outages of any check is incomplete.
-func incompleteLists(r *report.Report) []string {
-	var names []string
+// outageWarnings says what the list of outages leaves out.
+func outageWarnings(r *report.Report) (warnings []string) {
+	var incomplete, excluded []string
 	for _, c := range r.Checks {
 		if c.GetOutagesIncomplete() {
-			names = append(names, c.GetName())
+			incomplete = append(incomplete, c.GetName())
+		}
+		if report.Seconds(c.GetDependencyDown()) > 0 {
+			excluded = append(excluded, report.Duration(c.GetDependencyDown(), "")+" of "+c.GetName())
 		}
 	}
-	if names == nil {
-		return nil
+	if incomplete != nil {
+		warnings = append(warnings, "the list of outages is incomplete for "+excerpt.List(incomplete)+"; the totals count all outages")
 	}
-	return []string{"the list of outages is incomplete for " + excerpt.List(names) + "; the totals count all outages"}
+	if excluded != nil {
+		warnings = append(warnings, "the time without an answer while a dependency was down is not listed: "+excerpt.List(excluded))
+	}
+	return warnings
 }
 
 func printReport(o *command.Options, r *report.Report, outages bool) error {
@@ -146,6 +152,9 @@ func reportNote(c *musterv1.CheckReport) string {
 	}
 	if c.GetTargets() > 1 {
 		notes = append(notes, fmt.Sprintf("mean of %d targets", c.GetTargets()))
+	}
+	if note := report.DependencyNote(c, ""); note != "" {
+		notes = append(notes, note)
 	}
 	if c.GetOutagesIncomplete() {
 		notes = append(notes, "list of outages incomplete")

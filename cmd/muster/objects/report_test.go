@@ -29,7 +29,7 @@ func TestReportOutlivesTheCheck(t *testing.T) {
 			`shop +[\d.]+% +\d+s +\d+s +[1-9]\d*s +1 +99.9% +-\d+s +\S+Z +\S+Z +deleted\nexit 0`)
 	s.shows("report -A", `\nshop +default .*\nother +lab .* mean of 2 targets\n`)
 	s.shows("report -A -l customer=none", `^no checks of \S+ match`)
-	s.shows("report -o csv", `^name,namespace,.*\nshop,default,'=Shop,`+month+`,.*,1,false,99.9,0,-\d+,1,true\nexit 0`)
+	s.shows("report -o csv", `^name,namespace,.*\nshop,default,'=Shop,`+month+`,.*,1,false,99.9,0,-\d+,1,true,0\nexit 0`)
 	s.shows("report -o csv --outages", `^name,.*\nshop,default,\S+Z,\S+Z,\d+,1,http\S+,,Status,false\nexit 0`)
 	s.shows("report -o json", `(?s)"kind": "List".*"name": "shop".*"errorBudgetLeftSeconds": -\d.*"durationSeconds": \d`)
 	for arguments, message := range map[string]string{

@@ -37,6 +37,7 @@ func (t *Target) Totals(month check.Month) Totals {
 	totals := Totals{
 		Month: month, Spans: []Span{{From: sum.From.UTC(), To: sum.To.UTC()}}, Targets: t.Targets, OutageCount: sum.OutageCount,
 		Measured: sum.Measured.Seconds(), Down: sum.Down.Seconds(), Paused: sum.Paused.Seconds(), Unknown: sum.Unknown.Seconds(),
+		DependencyDown: sum.DependencyDown.Seconds(),
 	}
 	for _, part := range sum.Outages {
 		totals.Outages = append(totals.Outages, outageOf(t.ID, part))

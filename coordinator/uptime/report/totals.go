@@ -35,13 +35,14 @@ type Totals struct {
 	Spans []Span `json:"Spans"`
 	// Targets is at least the highest number of targets that the check had at one time.
 	Targets int `json:"Targets"`
-	// These fields are sums over the targets, in seconds. Down is a part of Measured. A
-	// time.Duration would overflow at 3,400 targets.
-	Measured    float64 `json:"Measured,omitzero"`
-	Down        float64 `json:"Down,omitzero"`
-	Paused      float64 `json:"Paused,omitzero"`
-	Unknown     float64 `json:"Unknown,omitzero"`
-	OutageCount int32   `json:"OutageCount,omitzero"`
+	// These fields are sums over the targets, in seconds. Down is a part of Measured, and
+	// DependencyDown of Unknown. A time.Duration would overflow at 3,400 targets.
+	Measured       float64 `json:"Measured,omitzero"`
+	Down           float64 `json:"Down,omitzero"`
+	Paused         float64 `json:"Paused,omitzero"`
+	Unknown        float64 `json:"Unknown,omitzero"`
+	DependencyDown float64 `json:"DependencyDown,omitzero"`
+	OutageCount    int32   `json:"OutageCount,omitzero"`
 	// Outages is not sorted. Shortened is true if keepLongest has removed an outage from it.
 	Outages   []Outage `json:"Outages,omitempty"`
 	Shortened bool     `json:"Shortened,omitzero"`
@@ -73,6 +74,7 @@ func (t *Totals) Add(other Totals) {
 	t.Down += other.Down
 	t.Paused += other.Paused
 	t.Unknown += other.Unknown
+	t.DependencyDown += other.DependencyDown
 	t.OutageCount += other.OutageCount
 	t.Shortened = t.Shortened || other.Shortened
 	t.Outages = append(t.Outages, other.Outages...)
@@ -130,6 +132,7 @@ type Figures struct {
 	Start, End                       time.Time
 	Targets                          int32
 	Measured, Down, Excluded, Paused time.Duration
+	DependencyDown                   time.Duration
 	// Outages is sorted by the start. Incomplete is true if it lacks an outage.
 	Outages    []Outage
 	Incomplete bool
@@ -160,6 +163,7 @@ func (t *Totals) Figures() Figures {
 	// The downtime is rounded up, so that rounding never meets an objective.
 	f.Down = min(mean(t.Down, math.Ceil), f.Measured)
 	f.Paused = min(mean(t.Paused, math.Round), f.Excluded)
+	f.DependencyDown = min(mean(t.DependencyDown, math.Ceil), f.Excluded-f.Paused)
 
 	f.Outages = slices.SortedFunc(slices.Values(t.Outages), func(a, b Outage) int {
 		return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Target, b.Target))

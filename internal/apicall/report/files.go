@@ -29,14 +29,14 @@ func (r *Report) WriteCSV(out io.Writer) error {
 	rows := [][]string{{
 		"name", "namespace", "display_name", "month", "start_time", "end_time", "uptime_percent", "measured_seconds", "excluded_seconds",
 		"paused_seconds", "down_seconds", "outages", "outages_incomplete", "objective_percent", "error_budget_seconds",
-		"error_budget_left_seconds", "targets", "deleted",
+		"error_budget_left_seconds", "targets", "deleted", "dependency_down_seconds",
 	}}
 	for _, c := range r.Checks {
 		rows = append(rows, []string{
 			c.GetName(), c.GetNamespace(), textCell(c.GetDisplayName()), r.Month.String(), Time(c.GetStartTime()), Time(c.GetEndTime()),
 			Percent(c), secondsCell(c.GetMeasured()), secondsCell(c.GetExcluded()), secondsCell(c.GetPaused()), secondsCell(c.GetDowntime()),
 			fmt.Sprint(c.GetOutageCount()), fmt.Sprint(c.GetOutagesIncomplete()), Objective(c), secondsCell(c.GetErrorBudget()),
-			secondsCell(c.GetErrorBudgetLeft()), fmt.Sprint(c.GetTargets()), fmt.Sprint(c.GetDeleted()),
+			secondsCell(c.GetErrorBudgetLeft()), fmt.Sprint(c.GetTargets()), fmt.Sprint(c.GetDeleted()), secondsCell(c.GetDependencyDown()),
 		})
 	}
 	return csv.NewWriter(out).WriteAll(rows)
@@ -95,6 +95,7 @@ type checkJSON struct {
 	MeasuredSeconds        int64        `json:"measuredSeconds"`
 	ExcludedSeconds        int64        `json:"excludedSeconds"`
 	PausedSeconds          int64        `json:"pausedSeconds"`
+	DependencyDownSeconds  int64        `json:"dependencyDownSeconds"`
 	DowntimeSeconds        int64        `json:"downtimeSeconds"`
 	Objective              float64      `json:"objective,omitempty"`
 	ErrorBudgetSeconds     *int64       `json:"errorBudgetSeconds,omitempty"`
@@ -130,7 +131,7 @@ func newCheckJSON(c *musterv1.CheckReport) checkJSON {
 		Name: c.GetName(), Namespace: c.GetNamespace(), DisplayName: c.GetDisplayName(), Deleted: c.GetDeleted(),
 		StartTime: Time(c.GetStartTime()), EndTime: Time(c.GetEndTime()), Targets: c.GetTargets(), Uptime: c.Uptime,
 		MeasuredSeconds: Seconds(c.GetMeasured()), ExcludedSeconds: Seconds(c.GetExcluded()), PausedSeconds: Seconds(c.GetPaused()),
-		DowntimeSeconds: Seconds(c.GetDowntime()), Objective: c.GetObjective(),
+		DependencyDownSeconds: Seconds(c.GetDependencyDown()), DowntimeSeconds: Seconds(c.GetDowntime()), Objective: c.GetObjective(),
 		OutageCount: c.GetOutageCount(), OutagesIncomplete: c.GetOutagesIncomplete(), Outages: []outageJSON{},
 	}
 	if c.GetErrorBudget() != nil {

@@ -85,6 +85,15 @@ func Objective(c *musterv1.CheckReport) string {
 	return formatFloat(c.GetObjective())
 }
 
+// DependencyNote names the excluded time that is due to spec.dependsOn, or returns "" if there is
+// none. The separator is that of Duration.
+func DependencyNote(c *musterv1.CheckReport, separator string) string {
+	if Seconds(c.GetDependencyDown()) == 0 {
+		return ""
+	}
+	return Duration(c.GetDependencyDown(), separator) + " without an answer while a dependency was down"
+}
+
 func formatFloat(x float64) string { return strconv.FormatFloat(x, 'f', -1, 64) }
 
 // Seconds returns a duration of a report, which is always whole seconds.
