@@ -307,7 +307,10 @@ func (c *Checks) syncLocked(now time.Time) {
 	}
 	for name := range checks {
 		c.syncCheck(view, name, now)
-		c.describeLocked(name, now)
+		// A new leader first adopts the records of deleted checks, whose names may be in use again.
+		if last != nil {
+			c.describeLocked(name, now)
+		}
 	}
 	// Reassign visits all nodes, so skip it if nothing has changed.
 	if nodesChanged || len(checks) > 0 {

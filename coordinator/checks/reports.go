@@ -83,7 +83,7 @@ func (c *Checks) finishRemovalsLocked(view *store.View, now time.Time) {
 		id := verdict.TargetID{Check: CheckOf(stored.Key), URL: record.Target, Node: record.Node}
 		c.table.AdoptRecord(id, record, targets[record.CheckUID], end)
 	}
-	for _, name := range c.table.Archive.Names() {
+	for _, name := range append(c.table.CheckNames(), c.table.Archive.Names()...) {
 		c.describeLocked(name, now)
 	}
 }
@@ -116,18 +116,23 @@ func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Mont
 }
 
 // Report returns a check's totals in a month. It reports false if the check has no time in that
-// month, or if its last labels don't match.
+// month, or if its last labels of that month don't match.
 func (c *Checks) Report(name spec.ObjectName, month check.Month, matches func(labels map[string]string) bool) (row report.Row, found bool) {
 	c.Do(func(table *verdict.Table, now time.Time) {
-		labels := c.table.Archive.Labels(name)
+		running := check.MonthOf(now)
+		labels := table.Archive.Labels(name, month, running)
 		chk := table.Check(name)
-		if chk != nil {
+		if chk != nil && month == running {
 			labels = chk.Labels
 		}
-		if matches(labels) {
-			row = c.table.Archive.Row(name, month)
-			row.Deleted = chk == nil
-			row.Add(table.Totals(name, month, now))
+		if !matches(labels) {
+			return
+		}
+		row = table.Archive.Row(name, month, running)
+		row.Add(table.Totals(name, month, now))
+		row.Deleted = chk == nil
+		if month < running && row.Spans != nil {
+			row.Deleted = row.Spans[len(row.Spans)-1].To.Before(month.End())
 		}
 	})
 	return row, row.Spans != nil

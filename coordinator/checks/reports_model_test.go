@@ -25,6 +25,8 @@ type reportedCheck struct {
 	deleted    time.Time
 	measured   map[check.Month]time.Duration
 	objectives map[check.Month]float64
+	// endsDeleted has the months at whose end the check did not exist.
+	endsDeleted map[check.Month]bool
 }
 
 // change creates, edits or deletes the check.
@@ -51,6 +53,7 @@ func (m *reportedCheck) change(f *calendarFixture, random *rand.Rand) {
 // model.
 func (m *reportedCheck) countMinute(f *calendarFixture) {
 	running := check.MonthOf(time.Now())
+	m.endsDeleted[running] = m.live == nil
 	if m.live != nil {
 		m.measured[running] += time.Minute
 		m.objectives[running] = m.live.Spec.Objective
@@ -60,7 +63,7 @@ func (m *reportedCheck) countMinute(f *calendarFixture) {
 			continue
 		}
 		row, _ := f.Report(nameOf(m.name), month, func(map[string]string) bool { return true })
-		if row.Measured != want.Seconds() || row.Objective != m.objectives[month] || row.Deleted != (m.live == nil) {
+		if row.Measured != want.Seconds() || row.Objective != m.objectives[month] || row.Deleted != m.endsDeleted[month] {
 			f.t.Fatalf("%s in %v, seen in %v: got %+v, want %v and %v%%", m.name, month, running, row, want, m.objectives[month])
 		}
 	}
@@ -90,6 +93,7 @@ func playDeletions(f *calendarFixture, random *rand.Rand) {
 	for _, m := range models {
 		m.measured = map[check.Month]time.Duration{}
 		m.objectives = map[check.Month]float64{}
+		m.endsDeleted = map[check.Month]bool{}
 	}
 	for range 60 {
 		if random.IntN(3) == 0 {

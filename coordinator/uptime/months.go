@@ -201,11 +201,25 @@ func (p *Past) cutOutage(cal Calendar, whole check.Outage, from, to time.Time) (
 		part.Duration = length
 	case !part.StartTime.Before(p.transitionsSince):
 		part.Duration = cal.downtime(p.transitions, part.StartTime, part.EndTime)
+		// The outage may have a break at the border, such as a pause. The part then ends at that
+		// break, as it did before the outage went on.
+		part.EndTime = p.lastDownBefore(part.EndTime)
 	default:
 		part.Duration = time.Duration(float64(whole.Duration) * length.Seconds() / wholeLength.Seconds())
 		return part, false
 	}
 	return part, true
+}
+
+// lastDownBefore returns the latest time up to end at which the target was Down and not paused.
+func (p *Past) lastDownBefore(end time.Time) time.Time {
+	for _, state := range slices.Backward(p.transitions) {
+		if IsOutage(state) && state.Time.Before(end) {
+			break
+		}
+		end = spec.Earlier(end, state.Time)
+	}
+	return end
 }
 
 // cutByMonth returns one part of an outage for each month in which the current URL has downtime

@@ -20,9 +20,11 @@ const (
 	// maxLabels limits the labels that are kept of a check, so that its entry always fits into the
 	// store.
 	maxLabels = 100
-	// The months of a check share sharedOutages, and the newest are served first. That is enough
-	// for the running month and the last one. A month that gets no share still keeps its minOutages
-	// longest.
+	// maxEntryBytes limits one entry, which must fit into a record of the store.
+	maxEntryBytes = 800_000
+	// When new outages push old ones out of a record, the months of its check share sharedOutages,
+	// and the newest are served first. That is enough for the running month and the last one. A
+	// month that gets no share still keeps its minOutages longest.
 	sharedOutages, minOutages = 2 * maxOutages, 10
 )
 
@@ -39,8 +41,11 @@ type Archive struct {
 
 // entry is stored as JSON, in one record.
 type entry struct {
+	// Labels and DisplayName are the latest ones. Earlier has those that they have replaced, oldest
+	// first and at most one item for each month.
 	Labels      map[string]string `json:"Labels,omitempty"`
 	DisplayName string            `json:"DisplayName,omitzero"`
+	Earlier     []description     `json:"Earlier,omitempty"`
 	// Objectives has one item for each month in which the objective has changed, oldest first.
 	Objectives []objective `json:"Objectives,omitempty"`
 	// Months has the totals of the targets that no longer exist, and the outages that records have
@@ -51,6 +56,33 @@ type entry struct {
 
 	// bytes is the size at the last call of Load or Encode.
 	bytes int
+}
+
+// description is how a check was selected and named at the end of the month Until, and in the
+// months before it.
+type description struct {
+	Until       check.Month       `json:"Until"`
+	Labels      map[string]string `json:"Labels,omitempty"`
+	DisplayName string            `json:"DisplayName,omitzero"`
+}
+
+// descriptionIn returns the last description of a month. It ignores one that ends in the future,
+// because that comes from a clock that was ahead.
+func (e *entry) descriptionIn(month, running check.Month) description {
+	for _, d := range e.Earlier {
+		if month <= d.Until && d.Until < running {
+			return d
+		}
+	}
+	return description{Labels: e.Labels, DisplayName: e.DisplayName}
+}
+
+// keepPastDescription makes the past months independent of Labels and DisplayName.
+func (e *entry) keepPastDescription(running check.Month) {
+	last := e.descriptionIn(running-1, running)
+	last.Until = running - 1
+	e.Earlier = slices.DeleteFunc(e.Earlier, func(d description) bool { return d.Until >= last.Until })
+	e.Earlier = newest(append(e.Earlier, last), check.KeptMonths)
 }
 
 // objective is the value of spec.objective at the end of a month, and in the months that follow.
@@ -83,16 +115,33 @@ func (a *Archive) Load(name spec.ObjectName, data []byte) error {
 	return nil
 }
 
-// Encode returns what must be stored about a check, or nil if it has no entry. The result has less
-// than 800 kB.
+// Encode returns what must be stored about a check, or nil if it has no entry. It shrinks an entry
+// that exceeds 800 kB.
 func (a *Archive) Encode(name spec.ObjectName) []byte {
 	e := a.entries[name]
 	if e == nil {
 		return nil
 	}
 	data, _ := json.Marshal(e) // never fails, because all numbers are finite
+	for len(data) > maxEntryBytes && e.shrink() {
+		data, _ = json.Marshal(e)
+	}
 	e.bytes = len(data)
 	return data
+}
+
+// shrink shortens the oldest long list of outages, or else drops the oldest description. It reports
+// false if there is neither.
+func (e *entry) shrink() bool {
+	if i := slices.IndexFunc(e.Months, func(t Totals) bool { return len(t.Outages) > minOutages }); i >= 0 {
+		e.Months[i].keepLongest(minOutages)
+		return true
+	}
+	if len(e.Earlier) == 0 {
+		return false
+	}
+	e.Earlier = e.Earlier[1:]
+	return true
 }
 
 // Names returns the checks that have an entry or a held target, in any order. A name may appear
@@ -101,14 +150,21 @@ func (a *Archive) Names() []spec.ObjectName {
 	return slices.AppendSeq(slices.Collect(maps.Keys(a.entries)), maps.Keys(a.held))
 }
 
-// Describe notes the labels, the display name and the objective that a check has now. It reports
-// whether its entry has changed.
+// Describe notes the labels, the display name and the objective that a check has now. Past months
+// keep theirs. It reports whether its entry has changed.
 func (a *Archive) Describe(c *check.Check, running check.Month) bool {
 	e := a.lookup(c.Key())
 	labels, displayName := firstLabels(c.Labels), c.Annotations[spec.AnnotationDisplayName]
 	sameObjective := e.objectiveIn(running) == c.Spec.Objective
-	if sameObjective && maps.Equal(e.Labels, labels) && e.DisplayName == displayName && e.DeleteTime.IsZero() {
+	sameDescription := maps.Equal(e.Labels, labels) && e.DisplayName == displayName
+	if sameObjective && sameDescription && e.DeleteTime.IsZero() {
 		return false
+	}
+	// The first description of a new check is for all months. Its time may still move into an
+	// earlier one, if the clock is set back.
+	isNew := check.MonthOf(c.CreateTime) == running && a.entries[c.Key()] == nil && a.held[c.Key()] == nil
+	if !sameDescription && !isNew {
+		e.keepPastDescription(running)
 	}
 	e.Labels, e.DisplayName = labels, displayName
 	e.DeleteTime = time.Time{}
@@ -166,6 +222,10 @@ func (a *Archive) Add(name spec.ObjectName, months []Totals) {
 		e.Months[i].Add(added)
 	}
 	e.Months = newest(e.Months, check.KeptMonths+1)
+}
+
+// shareOutages applies sharedOutages.
+func (e *entry) shareOutages() {
 	room := sharedOutages
 	for i := range slices.Backward(e.Months) {
 		e.Months[i].keepLongest(max(room, minOutages))
@@ -177,20 +237,24 @@ func (a *Archive) Add(name spec.ObjectName, months []Totals) {
 type Row struct {
 	Name        spec.ObjectName
 	DisplayName string
-	Deleted     bool
+	// Deleted is true if the check did not exist at the end of the month.
+	Deleted bool
 	// Objective is a percentage, or 0.
 	Objective float64
 	Totals
 }
 
-// Labels returns the last labels of a check. They must not be modified.
-func (a *Archive) Labels(name spec.ObjectName) map[string]string { return a.lookup(name).Labels }
+// Labels returns the last labels that a check had in a month. They must not be modified.
+func (a *Archive) Labels(name spec.ObjectName, month, running check.Month) map[string]string {
+	return a.lookup(name).descriptionIn(month, running).Labels
+}
 
 // Row returns what the Archive has about a check in a month. The caller adds the current targets,
 // and sets Deleted.
-func (a *Archive) Row(name spec.ObjectName, month check.Month) Row {
+func (a *Archive) Row(name spec.ObjectName, month, running check.Month) Row {
 	e := a.lookup(name)
-	row := Row{Name: name, DisplayName: e.DisplayName, Objective: e.objectiveIn(month), Totals: Totals{Month: month}}
+	displayName := e.descriptionIn(month, running).DisplayName
+	row := Row{Name: name, DisplayName: displayName, Objective: e.objectiveIn(month), Totals: Totals{Month: month}}
 	row.addOwnMonth(e.Months)
 	for _, h := range a.held[name] {
 		row.addOwnMonth(h.dropped)

@@ -79,16 +79,17 @@ func TestEntryOfTheWorstCheckFitsIntoTheStore(t *testing.T) {
 	archive := NewArchive()
 	for month := november; month < november+30; month++ {
 		c.Spec.Objective = float64(month) / 100
+		c.Labels["a"] = month.String()
 		archive.Describe(c, month)
 		for i := range 2 * maxSpans {
 			totals := lived(float64(100*i)+0.123456789, float64(100*i+60), 6, 1)
 			totals.Month = month
-			totals.Outages = slices.Repeat([]Outage{{Target: strings.Repeat("&", 160), Node: strings.Repeat("n", 253)}}, 5)
+			totals.Outages = slices.Repeat([]Outage{{Target: strings.Repeat("&", 160), Node: strings.Repeat("n", 253)}}, 3)
 			archive.Add(c.Key(), []Totals{totals})
 		}
 	}
-	oldest := archive.Row(c.Key(), november+29-check.KeptMonths)
 	size := len(archive.Encode(c.Key()))
+	oldest := archive.Row(c.Key(), november+29-check.KeptMonths, november+29)
 	if size > 800_000 || oldest.Down != 6*2*maxSpans || len(oldest.Outages) != minOutages || oldest.Objective == 0 {
 		t.Errorf("the entry has %d bytes, and its oldest month is %+v", size, oldest)
 	}
@@ -116,7 +117,7 @@ func TestManyDeletedChecksPushOutTheOldestWithoutAnObjective(t *testing.T) {
 	}
 }
 
-func TestAMonthKeepsItsLastObjectiveAfterAnyNumberOfChanges(t *testing.T) {
+func TestAMonthKeepsItsLastObjectiveAndLabelsAfterAnyNumberOfChanges(t *testing.T) {
 	const changes = 2 * check.KeptMonths
 	c := &check.Check{Meta: spec.Meta{Name: "shop"}}
 	archive := NewArchive()
@@ -124,13 +125,39 @@ func TestAMonthKeepsItsLastObjectiveAfterAnyNumberOfChanges(t *testing.T) {
 	for month := november; month <= november+check.KeptMonths; month++ {
 		for range changes {
 			c.Spec.Objective += 0.01
+			c.Labels = map[string]string{"promise": fmt.Sprint(c.Spec.Objective)}
 			archive.Describe(c, month)
 		}
 		want[month] = c.Spec.Objective
 	}
 	for month, objective := range want {
-		if got := archive.Row(c.Key(), month).Objective; got != objective {
-			t.Errorf("%v: got %v, want %v", month, got, objective)
+		const running = november + check.KeptMonths
+		got, labels := archive.Row(c.Key(), month, running).Objective, archive.Labels(c.Key(), month, running)
+		if got != objective || labels["promise"] != fmt.Sprint(objective) {
+			t.Errorf("%v: got %v and %v, want %v", month, got, labels, objective)
 		}
+	}
+}
+
+func TestEntryOfVersion010DescribesAllMonthsBeforeTheNextEdit(t *testing.T) {
+	c := &check.Check{Meta: spec.Meta{Name: "shop"}}
+	archive := NewArchive()
+	if err := archive.Load(c.Key(), []byte(`{"Labels":{"customer":"acme"},"DisplayName":"Shop"}`)); err != nil {
+		t.Fatal(err)
+	}
+	archive.Describe(c, november)
+	for month, want := range map[check.Month]string{november - check.KeptMonths: "acmeShop", november - 1: "acmeShop", november: ""} {
+		if got := archive.Labels(c.Key(), month, november)["customer"] + archive.Row(c.Key(), month, november).DisplayName; got != want {
+			t.Errorf("%v: got %q, want %q", month, got, want)
+		}
+	}
+}
+
+func TestRunningMonthHasTheLatestLabelsAfterTheClockIsSetBack(t *testing.T) {
+	c := &check.Check{Meta: spec.Meta{Name: "shop", Labels: map[string]string{"customer": "acme"}}}
+	archive := NewArchive()
+	archive.Describe(c, november+12)
+	if got := archive.Labels(c.Key(), november, november); got["customer"] != "acme" {
+		t.Errorf("got %v", got)
 	}
 }

@@ -131,5 +131,9 @@ func (a *Archive) Settle(id TargetID) bool {
 		return false
 	}
 	a.Add(id.Check, months)
+	// A removal only moves outages within the store, and must not change the list of a past month.
+	if len(h.dropped) > 0 {
+		a.entries[id.Check].shareOutages()
+	}
 	return true
 }

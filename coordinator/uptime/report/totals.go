@@ -66,6 +66,10 @@ type Outage struct {
 	Count    int32         `json:"Count"`
 }
 
+func compareStarts(a, b Outage) int {
+	return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Target, b.Target))
+}
+
 // Add adds the totals of other targets in the same month. It does not keep the slices of its
 // argument.
 func (t *Totals) Add(other Totals) {
@@ -84,12 +88,13 @@ func (t *Totals) Add(other Totals) {
 	}
 }
 
-// keepLongest limits the list of outages.
+// keepLongest limits the list of outages. The result does not depend on their order, which changes
+// when a target is removed.
 func (t *Totals) keepLongest(count int) {
 	if len(t.Outages) <= count {
 		return
 	}
-	slices.SortStableFunc(t.Outages, func(a, b Outage) int { return cmp.Compare(b.Duration, a.Duration) })
+	slices.SortFunc(t.Outages, func(a, b Outage) int { return cmp.Or(cmp.Compare(b.Duration, a.Duration), compareStarts(a, b)) })
 	t.Outages = t.Outages[:count]
 	t.Shortened = true
 }
@@ -165,9 +170,7 @@ func (t *Totals) Figures() Figures {
 	f.Paused = min(mean(t.Paused, math.Round), f.Excluded)
 	f.DependencyDown = min(mean(t.DependencyDown, math.Ceil), f.Excluded-f.Paused)
 
-	f.Outages = slices.SortedFunc(slices.Values(t.Outages), func(a, b Outage) int {
-		return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Target, b.Target))
-	})
+	f.Outages = slices.SortedFunc(slices.Values(t.Outages), compareStarts)
 	// The running sum is rounded, and not each outage. So the outages of one target add up to its
 	// downtime.
 	var listed, shown float64
