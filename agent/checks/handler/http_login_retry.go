@@ -115,10 +115,10 @@ func (g *grant) replace(a *attempt, got answer) (*grant, *problem) {
 	next, isNew := g.joinReplacement(a.destination(), got)
 	if isNew {
 		g.login.fetch(a, next)
+	} else if next == nil || !a.await(next) {
+		return nil, nil
 	}
 	switch {
-	case next == nil || !a.await(next):
-		return nil, nil
 	case next.token != "":
 		return next, nil
 	case isNew && next.fault == nil:
