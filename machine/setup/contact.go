@@ -115,12 +115,23 @@ func (m *machine) findCoordinator(ctx context.Context, addresses []string) *prob
 	return fails(problems[0].remedy, "%s", strings.Join(causes, "; "))
 }
 
+// IsHostPort reports whether an address is HOST:PORT or :PORT. PORT is a number up to 65535, or the
+// name of a TCP service.
+func IsHostPort(address string) bool {
+	_, port, err := net.SplitHostPort(address)
+	if err != nil || port == "" {
+		return false
+	}
+	_, err = net.LookupPort("tcp", port)
+	return err == nil
+}
+
 // checkHostPort fails unless the address is HOST:PORT.
 func checkHostPort(address string) *problem {
 	if containsToken(address) {
 		return fails("pass it with --token", "a token is not HOST:PORT")
 	}
-	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
+	if !IsHostPort(address) {
 		return fails("add the port, which is 7700 by default", "%q is not HOST:PORT", address)
 	}
 	return nil

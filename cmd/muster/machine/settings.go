@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"slices"
 	"strings"
@@ -75,17 +74,9 @@ func (serverSettings) Check(command string, from setup.Sources) error {
 	// A server notices a malformed address only when it listens.
 	d.flags.Visit(func(f *pflag.Flag) {
 		address := f.Value.String()
-		if err == nil && strings.HasSuffix(f.Name, "listen") && address != "" && !isHostPort(address) {
+		if err == nil && strings.HasSuffix(f.Name, "listen") && address != "" && !setup.IsHostPort(address) {
 			err = fmt.Errorf("--%s %s: want HOST:PORT or :PORT", f.Name, address)
 		}
 	})
 	return err
-}
-
-func isHostPort(address string) bool {
-	_, port, err := net.SplitHostPort(address)
-	if err == nil {
-		_, err = net.LookupPort("tcp", port)
-	}
-	return err == nil
 }

@@ -63,6 +63,7 @@ func TestSetRefusesWhatTheServerWouldAndHidesSecrets(t *testing.T) {
 		{"agent", "labels", "a=b\nc=d", "line breaks"},
 		{"agent", "images", "maybe", "want run"},
 		{"agent", "http-listen", ":70000", "want HOST:PORT"},
+		{"agent", "http-listen", "127.0.0.1:", "want HOST:PORT"},
 		{"agent", "check-proxy", "ftp://a:SECRET@b", "want http"},
 		{"coordinator", "lease-ttl", "soon", "not valid"},
 		{"coordinator", "lease-ttl", "1s", "3s"},
