@@ -88,14 +88,19 @@ func (r *run) diskProblems() []problems.Problem {
 	if err != nil {
 		return nil // the store reports the errors of its disk
 	}
+	return spaceProblems(r.cfg.Name, space)
+}
+
+// spaceProblems judges the disk of the named coordinator.
+func spaceProblems(name string, space datadir.Space) []problems.Problem {
 	// A small volume never has warnFreeBytes, so its share counts too.
 	mostlyUsed := float64(space.Bytes-space.FreeBytes) > problems.FullShare*float64(space.Bytes)
 	if !mostlyUsed || space.FreeBytes >= warnFreeBytes {
 		return nil
 	}
 	return []problems.Problem{{
-		Name: problems.DiskAlmostFull, Coordinator: r.cfg.Name,
-		Summary: fmt.Sprintf("coordinator %s has only %d MiB left on its disk", r.cfg.Name, space.FreeBytes>>20),
+		Name: problems.DiskAlmostFull, Coordinator: name,
+		Summary: fmt.Sprintf("coordinator %s has only %d MiB left on its disk", name, space.FreeBytes>>20),
 		Remedy:  "free some space for its data directory",
 	}}
 }

@@ -6,8 +6,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/datadir"
 )
 
 func TestARangeWarnsBeforeItIsUsedUp(t *testing.T) {
@@ -28,4 +30,21 @@ func TestARangeWarnsBeforeItIsUsedUp(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestADiskIsAlmostFullBelow512MiBAndAFifth(t *testing.T) {
+	for _, disk := range []struct {
+		sizeMiB, freeMiB int64
+		want             int
+	}{{100_000, 512, 0}, {100_000, 511, 1}, {1000, 201, 0}, {1000, 199, 1}, {1000, 0, 1}, {0, 0, 0}} {
+		got := spaceProblems("m1", datadir.Space{Bytes: disk.sizeMiB << 20, FreeBytes: disk.freeMiB << 20})
+		if len(got) != disk.want {
+			t.Errorf("%+v: got %v", disk, got)
+		}
+		for _, p := range got {
+			if p.Name != problems.DiskAlmostFull || p.Coordinator != "m1" || !strings.Contains(p.Summary, fmt.Sprintf(" %d MiB", disk.freeMiB)) {
+				t.Errorf("%+v: got %+v", disk, p)
+			}
+		}
+	}
 }
