@@ -3,8 +3,8 @@ package apply
 import (
 	"fmt"
 	"slices"
+	"strings"
 
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -22,8 +22,14 @@ func (x Object) Ref() string { return x.Kind.Singular() + "/" + x.Value.GetMeta(
 // id identifies an object. The field name is the result of nameOf.
 type id struct{ namespace, name string }
 
-func (x Object) id() id {
-	return id{x.Value.GetMeta().GetNamespace(), nameOf(x.Kind, x.Value.GetMeta())}
+func (x Object) id() id { return id{x.namespace(), nameOf(x.Kind, x.Value.GetMeta())} }
+
+// namespace returns "" for a kind without namespaces, whatever the manifest has.
+func (x Object) namespace() string {
+	if !x.Kind.Namespaced {
+		return ""
+	}
+	return x.Value.GetMeta().GetNamespace()
 }
 
 // Facts has all that pruning depends on.
@@ -31,16 +37,18 @@ type Facts struct {
 	Selector spec.Selector
 	// Selected has the objects of the manifests that match Selector, and Unselected has the others.
 	Selected, Unselected []Object
-	// Live has the stored objects in the namespaces of the manifests. In a dry run, it lacks the
-	// changes from Selected.
+	// Namespaces has the namespaces of all manifests.
+	Namespaces []string
+	// Live has the stored objects of the whole cluster. In a dry run, it lacks the changes from
+	// Selected.
 	Live []Object
 }
 
 // Plan says what happens to the marked objects that have left the manifests.
 type Plan struct {
-	// Delete has the objects to delete first. DeleteLast has the Secrets and ConfigMaps, which
-	// those objects may still use.
-	Delete, DeleteLast []Object
+	// Delete has the objects to delete, in steps. The objects of one step may use those of a later
+	// step, so a step may begin only if all earlier ones have succeeded.
+	Delete [][]Object
 	// Keep has the objects that pruning only names.
 	Keep []Kept
 }
@@ -59,55 +67,68 @@ var neverPruned = map[*kind.Kind]string{
 	kind.Pod:                   "a bare pod may have data",
 }
 
-// Prune decides which objects to delete. It keeps each ConfigMap and Secret that a remaining object
-// uses, and each ServiceAccount that gives pull secrets to one. Prune fails if it can't find out
-// whether such an object is in use.
+// Prune decides which objects to delete. It keeps each object that a remaining object uses. Prune
+// fails if it can't find out whether an object is in use.
 func Prune(f Facts) (Plan, error) {
 	var plan Plan
-	var accounts, configs []Object
+	var configs, others []Object
 	for _, x := range f.leftovers() {
-		account, _ := x.Value.(*musterv1.ServiceAccount)
-		switch why := neverPruned[x.Kind]; {
+		switch why := f.whyOnlyNamed(x); {
 		case why != "":
 			plan.Keep = append(plan.Keep, Kept{x, why})
 		case x.Kind == kind.Secret, x.Kind == kind.ConfigMap:
 			configs = append(configs, x)
-		case len(account.GetImagePullSecrets()) > 0:
-			accounts = append(accounts, x)
 		default:
-			plan.Delete = append(plan.Delete, x)
+			others = append(others, x)
 		}
 	}
-	// A ServiceAccount that stays keeps its Secrets, so decide about the accounts first.
-	unusedAccounts, err := plan.keepUsed(f, accounts)
-	if err != nil {
-		return Plan{}, err
-	}
-	plan.Delete = append(plan.Delete, unusedAccounts...)
-	if plan.DeleteLast, err = plan.keepUsed(f, configs); err != nil {
-		return Plan{}, err
+	// Secrets and ConfigMaps go last, so that a run that fails halfway leaves all of them.
+	for _, candidates := range [][]Object{others, configs} {
+		if err := plan.deleteUnused(f, candidates); err != nil {
+			return Plan{}, err
+		}
 	}
 	return plan, nil
 }
 
-// keepUsed adds to p.Keep the candidates that are still in use after the deletions in p.Delete. It
-// returns the others.
-func (p *Plan) keepUsed(f Facts, candidates []Object) (unused []Object, err error) {
-	if len(candidates) == 0 {
-		return nil, nil
+// whyOnlyNamed returns why an object stays even if nothing uses it, or "".
+func (f Facts) whyOnlyNamed(x Object) string {
+	// Another directory may use the same labels for another namespace.
+	if x.Kind.Namespaced && !slices.Contains(f.Namespaces, x.namespace()) {
+		return "the manifests have no object in the namespace " + x.namespace()
 	}
-	users, err := firstUsers(f.remaining(p.Delete))
-	if err != nil {
-		return nil, err
+	if owner := x.Value.GetMeta().GetOwner(); owner != nil {
+		return "it belongs to " + strings.ToLower(owner.GetKind()) + "/" + owner.GetName()
 	}
-	for _, x := range candidates {
-		if user := users[x.id()]; user != "" {
-			p.Keep = append(p.Keep, Kept{x, user + " uses it"})
-		} else {
-			unused = append(unused, x)
+	return neverPruned[x.Kind]
+}
+
+// deleteUnused adds a step with the candidates that nothing uses. That can free other candidates,
+// so it repeats. It adds the candidates that stay in use to p.Keep.
+func (p *Plan) deleteUnused(f Facts, candidates []Object) error {
+	for len(candidates) > 0 {
+		users, err := firstUsers(f.remaining(slices.Concat(p.Delete...)))
+		if err != nil {
+			return err
 		}
+		var used, unused []Object
+		for _, x := range candidates {
+			if users[x.id()] != "" {
+				used = append(used, x)
+			} else {
+				unused = append(unused, x)
+			}
+		}
+		if len(unused) == 0 {
+			for _, x := range used {
+				p.Keep = append(p.Keep, Kept{x, users[x.id()] + " uses it"})
+			}
+			return nil
+		}
+		p.Delete = append(p.Delete, unused)
+		candidates = used
 	}
-	return unused, nil
+	return nil
 }
 
 func idsOf(objects []Object) map[id]bool {
@@ -126,15 +147,16 @@ func (f Facts) leftovers() (found []Object) {
 		r, isMarked := recordOf(x.Kind, meta)
 		// The second case is an object from a manifest with a generateName. It stays as long as
 		// that manifest does.
-		isGiven := given[x.id()] || given[id{meta.GetNamespace(), r.Object}]
-		if isMarked && f.Selector.Matches(r.Labels) && !isGiven && meta.GetOwner() == nil && meta.GetDeleteTime() == nil {
+		isGiven := given[x.id()] || given[id{x.namespace(), r.Object}]
+		if isMarked && f.Selector.Matches(r.Labels) && !isGiven && meta.GetDeleteTime() == nil {
 			found = append(found, x)
 		}
 	}
 	return found
 }
 
-// remaining returns the objects that exist after the writes and the given deletions.
+// remaining returns the objects that exist in f.Namespaces after the writes and the given
+// deletions.
 func (f Facts) remaining(deleted []Object) []Object {
 	// ending has the UIDs of the objects that are about to go. An object goes with its owner.
 	ending := map[string]bool{}
@@ -158,7 +180,7 @@ func (f Facts) remaining(deleted []Object) []Object {
 		// The longest chain of owners is from a pod to its Job, and from there to a CronJob.
 		owner := owners[uid]
 		ends := ending[uid] || ending[owner] || ending[owners[owner]]
-		if !ends && !written[x.id()] {
+		if !ends && !written[x.id()] && slices.Contains(f.Namespaces, x.namespace()) {
 			objects = append(objects, x)
 		}
 	}
@@ -174,14 +196,14 @@ func firstUsers(objects []Object) (map[id]string, error) {
 			return nil, fmt.Errorf("find the objects that %s uses: %w", x.Ref(), err)
 		}
 		for _, name := range usedBy(value) {
-			users[id{x.id().namespace, name}] = x.Ref()
+			users[id{x.namespace(), name}] = x.Ref()
 		}
 	}
 	return users, nil
 }
 
-// usedBy returns KIND/NAME of the ConfigMaps and Secrets that an object uses, and of the
-// ServiceAccount whose pull secrets it inherits.
+// usedBy returns KIND/NAME of the objects that an object needs in its namespace. NAME is empty for
+// an unset field. A notice or a silence only describes checks, and needs none.
 func usedBy(object spec.Object) (used []string) {
 	add := func(kindName string, names ...string) {
 		for _, name := range names {
@@ -191,17 +213,27 @@ func usedBy(object spec.Object) (used []string) {
 	switch object := object.(type) {
 	case *check.Check:
 		add(spec.KindSecret, object.Spec.Probe.Secrets()...)
+		add(kind.Check.Name, object.Spec.DependsOn)
+	case *spec.Service:
+		if name := object.Annotations[spec.AnnotationCheck]; name != "" {
+			add(kind.Check.Name, name)
+		} else if !object.Spec.SelectsPods() {
+			add(kind.Endpoints.Name, object.Name)
+		}
 	case *spec.ServiceAccount:
 		add(spec.KindSecret, object.ImagePullSecrets...)
 	case spec.Workload:
-		return usedBy(&spec.Pod{Spec: &object.Template().Spec})
+		used = usedBy(&spec.Pod{Spec: &object.Template().Spec})
+		if set, ok := object.(*spec.StatefulSet); ok {
+			add(kind.Service.Name, set.Spec.ServiceName)
+		}
 	case *spec.Pod:
 		for _, config := range object.Configs() {
 			add(config.Kind, config.Name)
 		}
-		if len(object.Spec.ImagePullSecrets) == 0 {
-			add(kind.ServiceAccount.Name, object.Spec.ServiceAccount())
-		}
+		add(kind.ServiceAccount.Name, object.Spec.ServiceAccount())
+		// This Service gives the pod its name in DNS.
+		add(kind.Service.Name, object.Spec.Subdomain)
 	}
 	return used
 }

@@ -48,9 +48,9 @@ files are applied in name order. An object that is invalid or given twice is not
 Labels and annotations that others have set are kept.
 
 --prune then deletes the objects that an earlier apply has written with labels that match -l, and that the manifests
-no longer have. It looks only in the namespaces of the manifests. It only names a claim, a StatefulSet, a bare pod,
-or a ConfigMap or Secret that is in use. It deletes nothing if a file is invalid or empty, a write has failed, or a
-subdirectory with manifests was skipped.
+no longer have. It only names a claim, a StatefulSet, a bare pod, an object in use, or an object in a namespace that
+the manifests lack. It deletes nothing if a file is invalid or empty, a write has failed, or a subdirectory with
+manifests was skipped.
 
 You can apply the output of "muster get -o yaml". The status and other server-set fields are ignored.`,
 		Example: `  muster apply -f web.yaml

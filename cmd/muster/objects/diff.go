@@ -92,7 +92,7 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags, selector spe
 		objects := in.Objects
 		isBelowEditor := c.IsBelowEditor()
 		if isBelowEditor {
-			objects = skipSecrets(o, objects, d.prune)
+			objects = skipSecrets(o, objects)
 		}
 		failed := false
 		all := make([]comparison, len(objects))
@@ -127,16 +127,13 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags, selector spe
 
 // skipSecrets returns the objects without the Secrets, which only an editor can read. It prints a
 // warning for each Secret.
-func skipSecrets(o *command.Options, objects []object.Manifest, prune bool) (others []object.Manifest) {
+func skipSecrets(o *command.Options, objects []object.Manifest) (others []object.Manifest) {
 	for _, x := range objects {
 		if x.Kind == kind.Secret {
 			fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: skipped, because reading Secrets needs the role editor\n", x.Source, x.Ref())
 		} else {
 			others = append(others, x)
 		}
-	}
-	if prune {
-		fmt.Fprintln(o.Env.Stderr, "warning: listing Secrets needs the role editor, so the diff lacks those that --prune would delete")
 	}
 	return others
 }
@@ -186,7 +183,7 @@ func comparePruned(ctx context.Context, o *command.Options, c *object.Client, in
 		return nil, err
 	}
 	namesNamespace := len(in.namespaces()) > 1
-	for _, x := range slices.Concat(plan.Delete, plan.DeleteLast) {
+	for _, x := range slices.Concat(plan.Delete...) {
 		meta := x.Value.GetMeta()
 		deletion, err := newComparison(object.Ref{Kind: x.Kind, Namespace: meta.GetNamespace(), Name: meta.GetName()}, x.Value, nil)
 		if err != nil {

@@ -34,12 +34,12 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 	case writeFailed:
 		return refuse("an object can't be written")
 	}
-	live, err := listLive(ctx, c, in.namespaces())
+	live, err := listLive(ctx, o, c)
 	if err != nil {
 		return refuse("a list has failed: " + apicall.Explain(err))
 	}
 	plan, err := apply.Prune(apply.Facts{
-		Selector: in.selector, Selected: valuesOf(in.Objects), Unselected: valuesOf(in.unselected), Live: live,
+		Selector: in.selector, Selected: valuesOf(in.Objects), Unselected: valuesOf(in.unselected), Namespaces: in.namespaces(), Live: live,
 	})
 	if err != nil {
 		return refuse("of an error: " + err.Error())
@@ -54,8 +54,6 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 // namespaces returns the sorted namespaces of all objects.
 func (in input) namespaces() (names []string) {
 	for _, x := range slices.Concat(in.Objects, in.unselected) {
-		// An object such as a silence has no namespace. A list for the empty name would have the
-		// objects of all namespaces.
 		if x.Kind.Namespaced {
 			names = append(names, x.Namespace)
 		}
@@ -71,25 +69,26 @@ func valuesOf(manifests []object.Manifest) (objects []apply.Object) {
 	return objects
 }
 
-// listLive returns the objects in the namespaces, of all kinds that apply writes. For a role below
-// editor, it leaves out the Secrets.
+// listLive returns the cluster's objects, of all kinds that apply writes. For a role below editor,
+// it leaves out the Secrets, and prints a warning.
 //
 // The coordinator can't filter these lists by the selector, because someone may have changed a
 // label after it was applied.
-func listLive(ctx context.Context, c *object.Client, namespaces []string) (live []apply.Object, err error) {
-	kinds := slices.DeleteFunc(kind.All(), func(k *kind.Kind) bool { return k.Form == nil || !k.Namespaced })
-	if c.IsBelowEditor() {
-		kinds = slices.DeleteFunc(kinds, func(k *kind.Kind) bool { return k == kind.Secret })
-	}
-	for _, namespace := range namespaces {
-		for _, k := range kinds {
-			values, _, err := object.ListAll[kind.Message](ctx, c, k, kind.Request{Namespace: namespace})
-			if err != nil {
-				return nil, fmt.Errorf("%s in namespace %s: %w", k.Plural(), namespace, err)
-			}
-			for _, value := range values {
-				live = append(live, apply.Object{Kind: k, Value: value})
-			}
+func listLive(ctx context.Context, o *command.Options, c *object.Client) (live []apply.Object, err error) {
+	for _, k := range kind.All() {
+		if k.Form == nil {
+			continue
+		}
+		if k == kind.Secret && c.IsBelowEditor() {
+			fmt.Fprintln(o.Env.Stderr, "warning: listing Secrets needs the role editor, so --prune skips them")
+			continue
+		}
+		values, _, err := object.ListAll[kind.Message](ctx, c, k, kind.Request{})
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", k.Plural(), err)
+		}
+		for _, value := range values {
+			live = append(live, apply.Object{Kind: k, Value: value})
 		}
 	}
 	return live, nil
@@ -99,7 +98,7 @@ func listLive(ctx context.Context, c *object.Client, namespaces []string) (live 
 // stopped.
 func prune(ctx context.Context, o *command.Options, c *object.Client, in input, plan apply.Plan, dryRun cli.DryRun) error {
 	namesNamespace := len(in.namespaces()) > 1
-	for _, objects := range [][]apply.Object{plan.Delete, plan.DeleteLast} {
+	for _, objects := range plan.Delete {
 		failed := false
 		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) error {
 			if dryRun != cli.NoDryRun {
@@ -117,7 +116,7 @@ func prune(ctx context.Context, o *command.Options, c *object.Client, in input, 
 			fmt.Fprintf(o.Env.Stdout, "%s pruned%s\n", title, dryRun.Suffix())
 			return true
 		})
-		// An object that was not deleted may still need its Secrets and ConfigMaps.
+		// An object that was not deleted may still need those of the later steps.
 		if failed {
 			return errors.New("--prune has stopped, because a deletion has failed")
 		}
@@ -138,7 +137,7 @@ func deleteUnchanged(ctx context.Context, c *object.Client, x apply.Object) erro
 
 // titleOf returns TYPE/NAME, optionally followed by the namespace.
 func titleOf(x apply.Object, namesNamespace bool) string {
-	if namesNamespace {
+	if namesNamespace && x.Kind.Namespaced {
 		return x.Ref() + " in namespace " + x.Value.GetMeta().GetNamespace()
 	}
 	return x.Ref()

@@ -110,7 +110,7 @@ func (r *repository) meddle(k *kind.Kind, name string) {
 func TestEveryKindIsPrunedOrOnlyNamed(t *testing.T) {
 	testenv.Slow(t, "starts a cluster for each kind")
 	for _, k := range kind.All() {
-		if k.Form == nil || !k.Namespaced {
+		if k.Form == nil {
 			continue
 		}
 		r := newRepository(t)
@@ -137,12 +137,82 @@ func TestEveryKindIsPrunedOrOnlyNamed(t *testing.T) {
 	}
 }
 
-func TestSilenceIsNeverPrunedAndWidensNoPruning(t *testing.T) {
+func TestASilenceIsPrunedWhateverNamespacesTheInputHas(t *testing.T) {
+	t.Parallel()
+	for _, others := range [][]string{nil, {ours("Check", "a, namespace: one"), ours("Check", "a, namespace: two")}} {
+		r := newRepository(t)
+		r.applyElsewhere(ours("Silence", "gone"), ours("Check", "x"), strings.Replace(ours("Silence", "theirs"), "team: a", "team: b", 1))
+		r.write("stays.yaml", append(others, ours("Silence", "stays"))...)
+		r.want(r.diffAsViewer(), 1, "live/Silence.gone")
+		r.want(r.sync("apply"), 0, "silence/gone pruned\n", "check/x: warning: not pruned")
+		r.want(r.run("get", "silences,checks", "-o", "name"), 0, "stays", "theirs", "check/x", "!gone")
+	}
+}
+
+func TestEachKindInANamespaceThatTheInputLacksIsOnlyNamed(t *testing.T) {
+	t.Parallel()
 	r := newRepository(t)
-	r.applyElsewhere(ours("Silence", "gone"), ours("Check", "x, namespace: other"))
-	r.write("x.yaml", ours("Silence", "x"))
-	r.want(r.sync("apply"), 0, "silence/x created", "!pruned")
+	documents := []string{strings.Replace(ours("Check", "theirs, namespace: shop"), "team: a", "team: b", 1)}
+	texts := []string{"!theirs"}
+	for _, k := range kind.All() {
+		if k.Form != nil && k.Namespaced {
+			documents = append(documents, ours(k.Name, "x, namespace: shop"))
+			texts = append(texts, `no object in the namespace shop: to delete it, run "muster delete `+k.Singular()+`/x -n shop"`)
+		}
+	}
+	r.applyElsewhere(documents...)
+	r.want(r.sync("apply"), 0, texts...)
+	r.want(r.sync("diff"), 0, texts...)
 	r.wantNoDeletion()
+}
+
+func TestAChainOfUsesStaysWithItsFirstUserAndIsPrunedInOrder(t *testing.T) {
+	t.Parallel()
+	type link struct{ ref, manifest string }
+	pod := func(field string) string {
+		return oursWith("Job", "x", "spec: {template: {spec: {"+field+", restartPolicy: Never, containers: [{name: c, command: [x]}]}}}")
+	}
+	for _, chain := range [][]link{
+		{
+			{"service/x", ours("Service", "x, annotations: {muster.dev/check: web}")},
+			{"check/web", oursWith("Check", "web", `spec: {targets: ["http://192.0.2.1/"], dependsOn: db}`)},
+			{"check/db", oursWith("Check", "db", checkWithSecret)},
+			{"secret/key", ours("Secret", "key")},
+		},
+		{{"job/x", pod("subdomain: db")}, {"service/db", ours("Service", "db")}, {"endpoints/db", ours("Endpoints", "db")}},
+		{{"job/x", pod("serviceAccountName: robot")}, {"serviceaccount/robot", ours("ServiceAccount", "robot")}},
+	} {
+		r := newRepository(t)
+		r.write("x.yaml", chain[0].manifest)
+		var kept []string
+		pruned := chain[0].ref + " pruned\n"
+		for i, used := range chain[1:] {
+			r.applyElsewhere(used.manifest)
+			kept = append(kept, used.ref+": warning: not pruned, because "+chain[i].ref+" uses it")
+			pruned += used.ref + " pruned\n"
+		}
+		r.want(r.sync("diff"), 1, kept...)
+		r.want(r.sync("apply"), 0, kept...)
+		r.wantNoDeletion()
+		r.must(os.Remove(filepath.Join(r.dir, "x.yaml")))
+		r.want(r.sync("apply"), 0, pruned)
+	}
+}
+
+func TestAStatefulSetThatIsOnlyNamedKeepsItsService(t *testing.T) {
+	t.Parallel()
+	r := newRepository(t)
+	r.applyElsewhere(ours("Service", "db"), strings.Replace(ours("StatefulSet", "x"), "spec: {", "spec: {serviceName: db, ", 1))
+	r.want(r.sync("apply"), 0, "service/db: warning: not pruned, because statefulset/x uses it")
+}
+
+func TestNeitherANoticeNorAUserInAnotherNamespaceKeepsACheck(t *testing.T) {
+	t.Parallel()
+	r := newRepository(t)
+	r.applyElsewhere(ours("Check", "x"))
+	r.write("x.yaml", oursWith("Notice", "x", "spec: {type: Incident, checks: [x]}"),
+		ours("Service", "x, namespace: other, annotations: {muster.dev/check: x}"))
+	r.want(r.sync("apply"), 0, "check/x in namespace default pruned")
 }
 
 func TestPruningSaysWhichHistoryIsLost(t *testing.T) {
@@ -171,14 +241,15 @@ func TestPruningTakesOnlyMarkedObjects(t *testing.T) {
 	r.wantNoDeletion()
 }
 
-func TestPruningLeavesObjectsThatHaveAnOwner(t *testing.T) {
+func TestPruningOnlyNamesObjectsThatHaveAnOwner(t *testing.T) {
 	r := newRepository(t)
 	r.applyElsewhere(ours("Job", "x"))
 	job, _, _ := store.Get[spec.Object](r.cluster.cache.View(), store.Key{Family: store.Jobs, Namespace: "default", Name: "x"})
 	owned := kind.Job.ToProto(job)
 	owned.GetMeta().Owner = &musterv1.OwnerReference{Kind: "CronJob", Name: "c", Uid: "u"}
 	r.cluster.write(objectWrite(kind.Job, owned))
-	r.want(r.sync("apply"), 0, "!pruned")
+	r.want(r.sync("apply"), 0, "job/x: warning: not pruned, because it belongs to cronjob/c")
+	r.wantNoDeletion()
 }
 
 func TestPruningMatchesTheAppliedLabels(t *testing.T) {
@@ -361,7 +432,7 @@ func TestPruningDeletesNothingWithoutInput(t *testing.T) {
 func TestPruningLeavesAnObjectThatChangesAfterTheList(t *testing.T) {
 	testenv.Slow(t, "starts a cluster for each kind")
 	for _, k := range kind.All() {
-		if k.Form == nil || !k.Namespaced || k == kind.PersistentVolumeClaim || k == kind.StatefulSet || k == kind.Pod {
+		if k.Form == nil || k == kind.PersistentVolumeClaim || k == kind.StatefulSet || k == kind.Pod {
 			continue
 		}
 		r := newRepository(t)
