@@ -89,9 +89,10 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 		}
 		failed := false
 		objects := in.Objects
+		obsolete := newObsoleteFilter(ctx, c, a.dryRun != cli.NoDryRun)
 		for len(objects) > 0 && ctx.Err() == nil {
 			n := batchSize(objects)
-			apply := func(i int) outcome { return applyObject(ctx, objects[i], c, a) }
+			apply := func(i int) outcome { return applyObject(ctx, objects[i], c, a, obsolete) }
 			object.InOrder(n, object.MaxConcurrentWrites, apply, func(i int, r outcome) bool {
 				r.dropWarningsAbout(in.Objects, objects[i].Namespace)
 				failed = printOutcome(o, &objects[i], a, r) || failed
@@ -113,8 +114,8 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 
 // outcome is the result of applying one object.
 type outcome struct {
-	// done is the word that describes the result to the user: "created", "configured", "unchanged"
-	// or "replaced".
+	// done is the word that describes the result to the user: "created", "configured", "unchanged",
+	// "replaced" or "deleted".
 	done     string
 	warnings []warning
 	// node is the node on which a dry run would place a new pod, or empty.
@@ -206,9 +207,9 @@ const maxApplies = 10
 
 // applyObject stores the object, or performs the requested dry run. If another client writes the
 // object between the read and the write, applyObject starts again.
-func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags) outcome {
+func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags, obsolete obsoleteFilter) outcome {
 	for try := 1; ; try++ {
-		r := applyOnce(ctx, x, c, a)
+		r := applyOnce(ctx, x, c, a, obsolete)
 		lostRace := slices.Contains([]string{"REVISION_CONFLICT", "ALREADY_EXISTS", reason.NotFound}, reason.Of(r.err))
 		if !lostRace || try == maxApplies || !wake.Sleep(ctx, rand.N(time.Duration(try)*20*time.Millisecond)) {
 			return r
@@ -216,7 +217,7 @@ func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a app
 	}
 }
 
-func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags) outcome {
+func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags, obsolete obsoleteFilter) outcome {
 	live, err := readLive(ctx, x, c)
 	if err != nil {
 		return outcome{err: err}
@@ -225,7 +226,12 @@ func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a apply
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	var r outcome
+	r := obsolete.run(ctx, x, live, func() outcome { return writeOrDryRun(ctx, x, live, c, a) })
+	r.warnings = append(warnings, r.warnings...)
+	return r
+}
+
+func writeOrDryRun(ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, a applyFlags) (r outcome) {
 	switch {
 	case a.dryRun == cli.ClientDryRun && live == nil:
 		r = clientDryRunCreate(x)
@@ -240,7 +246,6 @@ func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a apply
 	default:
 		r = writeObject(ctx, x, live, c, a.replace)
 	}
-	r.warnings = append(warnings, r.warnings...)
 	return r
 }
 
@@ -328,8 +333,7 @@ func serverDryRun(ctx context.Context, x object.Manifest, live kind.Message, c *
 // the object that it replaces, or nil.
 func dryRunCreate(ctx context.Context, x object.Manifest, old *musterv1.ObjectMeta, c *object.Client) (outcome, kind.Message) {
 	req := kind.Request{Object: apply.Create(x.Kind, x.Value, old), AllowMissing: true, ValidateOnly: true}
-	// Only an update can answer that an ended notice would not be stored.
-	if x.Kind.FullMethod(kind.Create) == "" || x.Kind == kind.Notice {
+	if x.Kind.FullMethod(kind.Create) == "" {
 		return sendUpdate(ctx, x.Kind, c, req)
 	}
 	r, err := x.Kind.Call(ctx, c, kind.Create, req)

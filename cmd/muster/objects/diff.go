@@ -90,14 +90,14 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags, selector spe
 			return err
 		}
 		objects := in.Objects
-		isBelowEditor := c.IsBelowEditor()
-		if isBelowEditor {
+		if c.IsBelowEditor() {
 			objects = skipSecrets(o, objects)
 		}
 		failed := false
+		obsolete := newObsoleteFilter(ctx, c, true)
 		all := make([]comparison, len(objects))
 		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) outcome {
-			return compare(ctx, objects[i], c, d.replace, isBelowEditor, &all[i])
+			return compare(ctx, objects[i], c, d.replace, obsolete, &all[i])
 		}, func(i int, r outcome) bool {
 			r.dropWarningsAbout(objects, objects[i].Namespace)
 			failed = printProblems(o, &objects[i], r) || failed
@@ -140,7 +140,7 @@ func skipSecrets(o *command.Options, objects []object.Manifest) (others []object
 
 // compare fetches the live object and performs a dry run. It stores both versions of the object in
 // *out.
-func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, isBelowEditor bool, out *comparison) outcome {
+func compare(ctx context.Context, x object.Manifest, c *object.Client, replace bool, obsolete obsoleteFilter, out *comparison) outcome {
 	live, err := readLive(ctx, x, c)
 	if err != nil {
 		return outcome{err: err}
@@ -149,9 +149,24 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, 
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	var r outcome
 	var stored kind.Message
-	if isBelowEditor {
+	r := obsolete.run(ctx, x, live, func() (r outcome) {
+		r, stored = dryRunForDiff(ctx, x, live, c, replace)
+		return r
+	})
+	r.warnings = append(warnings, r.warnings...)
+	if r.err == nil && r.done != "unchanged" {
+		*out, r.err = newComparison(object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}, live, stored)
+	}
+	return r
+}
+
+// dryRunForDiff performs the dry run that the user's role allows. It returns the object that would
+// be stored.
+func dryRunForDiff(
+	ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, replace bool,
+) (r outcome, stored kind.Message) {
+	if c.IsBelowEditor() {
 		r, stored = localDryRun(x, live, replace)
 	} else {
 		r, stored = serverDryRun(ctx, x, live, c, replace)
@@ -166,13 +181,7 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, 
 	if r.done == "unchanged" {
 		r.warnings = nil
 	}
-	r.warnings = append(warnings, r.warnings...)
-	// The coordinator does not store an ended notice for which it has no room.
-	staysAbsent := live == nil && r.done == "unchanged"
-	if r.err == nil && !staysAbsent {
-		*out, r.err = newComparison(object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}, live, stored)
-	}
-	return r
+	return r, stored
 }
 
 // comparePruned returns a comparison for each object that --prune would delete, and prints which

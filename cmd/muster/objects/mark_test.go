@@ -176,6 +176,18 @@ func TestAViewerGetsTheSameDiffAsAnEditor(t *testing.T) {
 	compare(1)
 }
 
+func TestTheAuthorOfASilenceIsNoDifferenceForAViewer(t *testing.T) {
+	t.Parallel()
+	r := newRepository(t)
+	r.write("x.yaml", ours("Silence", "x"))
+	r.want(r.sync("apply"), 0)
+	stored := proto.CloneOf(called[*musterv1.UpdateSilenceRequest](r.cluster)[0].GetSilence())
+	stored.Spec.CreatedBy = "ada"
+	stored.Spec.Matchers[0].MatchType = musterv1.MatchType_MATCH_TYPE_EQUAL
+	respond[*musterv1.GetSilenceRequest](r.cluster, &musterv1.GetSilenceResponse{Silence: stored})
+	r.want(r.diffAsViewer(), 0)
+}
+
 func TestAViewersDiffNamesTheSecretsThatItSkips(t *testing.T) {
 	r := newRepository(t)
 	r.want(r.sync("apply"), 0)

@@ -2,11 +2,14 @@ package objects
 
 import (
 	"errors"
+	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/apply"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 )
@@ -30,9 +33,17 @@ func localDryRun(x object.Manifest, live kind.Message, replace bool) (outcome, k
 		return outcome{err: err}, nil
 	}
 	value.ObjectMeta().GenerateName = old.ObjectMeta().GenerateName
-	// The coordinator ignores a nodeName that names the node which the scheduler has chosen.
-	if pod, isPod := value.(*spec.Pod); isPod && pod.Spec.NodeName == live.(*musterv1.Pod).GetNode() {
-		pod.Spec.NodeName = old.(*spec.Pod).Spec.NodeName
+	switch value := value.(type) {
+	case *spec.Pod:
+		// The coordinator ignores a nodeName that names the node which the scheduler has chosen.
+		if value.Spec.NodeName == live.(*musterv1.Pod).GetNode() {
+			value.Spec.NodeName = old.(*spec.Pod).Spec.NodeName
+		}
+	case *silence.Silence:
+		value.Spec.CreatedBy = old.(*silence.Silence).Spec.CreatedBy
+	case *check.Notice:
+		// A new update gets its real time in a later apply, so the client's clock is good enough.
+		value.Spec.Updates = check.DateUpdates(value.Spec.Updates, old.(*check.Notice).Spec.Updates, time.Now())
 	}
 	_, wrong := validation.SplitWarnings(x.Kind.AdmitUpdate(old, value))
 	if len(wrong) == 0 {
