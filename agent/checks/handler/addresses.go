@@ -161,6 +161,7 @@ func (a *attempt) merge(forks []attempt, total int) {
 	mostLost := int32(-1)
 	for _, fork := range forks {
 		own := fork.result
+		a.responded = a.responded || own.Answered()
 		expiresEarlier := !own.CertificateExpiry.IsZero() && own.CertificateExpiry.Before(r.CertificateExpiry)
 		if r.CertificateExpiry.IsZero() || expiresEarlier {
 			r.CertificateExpiry = own.CertificateExpiry

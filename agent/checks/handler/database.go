@@ -58,6 +58,14 @@ type databaseConn struct {
 	attempt *attempt
 }
 
+func (c databaseConn) Read(p []byte) (int, error) {
+	n, err := c.conn.Read(p)
+	if n > 0 {
+		c.attempt.responded = true
+	}
+	return n, err
+}
+
 func (c databaseConn) StartTLS() error {
 	a := c.attempt
 	a.lap(&a.result.Phases.Processing)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"strconv"
 	"strings"
@@ -76,11 +77,11 @@ func compileGRPC(p *Probe) (runFunc, error) {
 			a.result.StatusCode, a.result.HTTPVersion = recorded.plainResponse()
 		}
 		a.passed = "SERVING"
-		return a.judgeHealth(response, err)
+		return a.judgeHealth(response, err, recorded.isEmpty())
 	}, nil
 }
 
-func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error) error {
+func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error, isSilent bool) error {
 	s := status.Convert(err)
 	reason := check.ReasonStatus
 	isRefusal := s.Code() == codes.Unauthenticated || s.Code() == codes.PermissionDenied
@@ -97,6 +98,9 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 		// to the server, and the server may report the timeout slightly before the client notices
 		// it.
 		return a.explain("response", context.DeadlineExceeded)
+	case isSilent:
+		// grpc-go reports a closed connection as if the server had sent the code Unavailable.
+		return a.explain("response", io.EOF)
 	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"):
 		// grpc-go has no error types for its size limits, and a server may send the same codes.
 		// Only the text shows the cause.

@@ -43,6 +43,12 @@ func (c *recordedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+func (c *recordedConn) isEmpty() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.start) == 0
+}
+
 // plainResponse returns the status code and the HTTP version of the response. Both are 0 for a gRPC
 // response, and if there is none.
 func (c *recordedConn) plainResponse() (code int32, version float32) {

@@ -233,6 +233,9 @@ type attempt struct {
 	pinned netip.Addr
 	// reached is true if the pinned address has responded.
 	reached bool
+	// responded is true if the target has begun to answer in its protocol. A handshake of TCP or
+	// TLS does not count, and neither does a response of the proxy.
+	responded bool
 	// resolverWait is the time that was lost on faulty name servers. It does not count toward the
 	// warning for a slow target.
 	resolverWait time.Duration
@@ -315,6 +318,7 @@ func (a *attempt) record(verdict *problem) {
 	r := a.result
 	r.Outcome = verdict.outcome
 	r.Reason = verdict.reason
+	r.Responded = a.responded && r.Outcome == spec.OutcomeFailure
 	if r.Outcome != spec.OutcomeFailure || r.Address == "" {
 		r.FailedPhase = ""
 	}

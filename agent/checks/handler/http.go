@@ -267,6 +267,7 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	if h.step != nil {
 		a.flow.responses = append(a.flow.responses, stepResponse{cookieURL(req), resp.Header})
 	}
+	a.responded = a.responded || at.own
 	if slices.Contains([]int{301, 302, 303, 307, 308}, resp.StatusCode) && !h.NoRedirects && resp.Header.Get("Location") != "" {
 		at.storeCookies(req, resp.Header["Set-Cookie"])
 		return a.redirect(at, resp)

@@ -26,3 +26,34 @@ func TestAttemptReportsItsFailedPhaseAndRedirect(t *testing.T) {
 		}
 	}
 }
+
+func TestAFailureSaysWhetherTheTargetHasAnswered(t *testing.T) {
+	t.Parallel()
+	closed, silent := closedPort(t), serve(t, says(""))
+	saying := func(text string) string { return serve(t, says(text)) }
+	proxied := newNode(Config{Proxy: "http://" + saying("HTTP/1.1 503 No\r\nServer: squid\r\n\r\n")})
+	twoLines := []check.QueryResponse{{Expect: "a"}, {Expect: "b"}}
+	for want, checks := range map[bool][]testCheck{
+		true: {
+			{target: "http://" + saying("HTTP/1.1 503 No\r\n\r\n")},
+			{target: "http://" + saying("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")},
+			{target: "http://" + serveHTTP(t, nil, redirectTo("http://"+closed))},
+			{target: "https://" + saying("plain text")},
+			{target: "redis://" + saying("+PO")},
+			withDialogue("tcp://"+saying("a\n"), twoLines...),
+		},
+		false: {
+			{target: "http://" + closed}, {target: "http://missing.test/"},
+			{target: "http://" + silent}, {target: "https://" + silent}, {target: "ws://" + silent}, {target: "grpc://" + silent},
+			{target: "redis://" + silent}, {target: "postgres://u@" + silent}, {target: "mysql://u@" + silent},
+			withDialogue("tcp://"+silent, twoLines...),
+			testCheck{target: "http://192.0.2.1/"}.from(proxied), testCheck{target: "https://192.0.2.1/"}.from(proxied),
+		},
+	} {
+		for _, c := range checks {
+			if got := c.run(); check.VoteOf(got.Outcome) != check.VoteFail || got.Answered() != want {
+				t.Errorf("%s: got %+v, want a failure with the answer %t", c.target, got, want)
+			}
+		}
+	}
+}

@@ -57,6 +57,7 @@ func compileTCP(p *Probe) (runFunc, error) {
 			a.passed = "the dialogue is complete"
 			err = d.step(i, steps[i], expected[i])
 		}
+		a.responded = d.limit.N < maxDialogue
 		inMailSession := strings.HasPrefix(d.greeting, "220") && !strings.EqualFold(strings.TrimSpace(d.sent), "QUIT")
 		passed := err == nil || errors.Is(err, errCertificateOnly)
 		if passed && inMailSession {
