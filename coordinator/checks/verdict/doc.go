@@ -25,7 +25,8 @@
 //  4. transition.go appends a new verdict to the target's past. Package uptime keeps that past, and
 //     explains how it becomes a month's uptime. If the verdict still waits for evidence, waits.go
 //     records for how long.
-//  5. idle.go decides whether the next ticks may skip the target.
+//  5. serving.go decides whether the target is ready in a Service.
+//  6. idle.go decides whether the next ticks may skip the target.
 //
 // After each tick, suspect.go looks for nodes whose own network is broken, and undoes the outages
 // that they have just caused.

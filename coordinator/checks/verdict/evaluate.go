@@ -69,6 +69,7 @@ func (t *Table) Tick(now time.Time) {
 		}
 	}
 	t.judgeNodes(now)
+	t.dropQueryFailures()
 	t.Reassign(now)
 }
 
@@ -86,6 +87,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 	} else {
 		t.applyConclusion(target, t.decide(target, now), now)
 		t.storeWaits(target, now)
+		t.updateReady(target)
 	}
 	t.updateActive(target)
 }

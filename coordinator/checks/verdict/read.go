@@ -3,7 +3,6 @@ package verdict
 import (
 	"cmp"
 	"maps"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -152,6 +151,9 @@ func (t *Table) Record(id TargetID) *check.TargetRecord {
 	record := target.complete(target.past.Record(t.calendar))
 	record.LastPing = movedJob(target.storedJob, -t.calendar.Offset)
 	record.Waits = target.storedWaits
+	if target.endpoint.IsValid() {
+		record.Ready = new(target.ready)
+	}
 	return record
 }
 
@@ -337,22 +339,3 @@ func (t *Table) Verdicts() map[string]int32 {
 
 // Len returns the number of targets.
 func (t *Table) Len() int { return len(t.handles) }
-
-// Serving returns the IPv4 addresses among a check's targets. The value is true if the address may
-// get traffic. For that, each target at the address must be Up or Warning. An Unknown target counts
-// with its previous verdict. A check with eachNode has no addresses, because its verdicts are about
-// nodes.
-func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
-	serving := map[netip.Addr]bool{}
-	if t.eachNodeChecks[name] != nil {
-		return serving
-	}
-	for _, target := range t.targetsOf(name) {
-		if ip, _ := netip.ParseAddr(target.host); ip.Is4() {
-			if othersServe, seen := serving[ip]; othersServe || !seen {
-				serving[ip] = uptime.IsUp(target.past.LastKnown())
-			}
-		}
-	}
-	return serving
-}

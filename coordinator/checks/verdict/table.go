@@ -148,6 +148,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 	outdated := check.secrets != secrets || !reflect.DeepEqual(check.Spec.Probe, update.Spec.Probe) || switched
 	nodes := t.nodesToKeep(check, update, stored)
 	successors := check.successorsIn(update)
+	serving := t.Serving(update.Key())
 	check.Check = update
 	check.secrets = secrets
 	check.pausedUntil = update.PausedUntil()
@@ -169,6 +170,11 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		target := removed[id]
 		if target == nil {
 			target = t.newTarget(check, id, stored(id), now)
+			// A URL also has the name of a user or a database. So an address keeps its state in a
+			// Service until the new URL proves another one.
+			if !target.hasRecord {
+				t.setReady(target, serving[target.endpoint])
+			}
 		}
 		delete(removed, id)
 		// Give the target a new handle, so that late reports for the old settings are ignored.

@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -54,6 +55,11 @@ type targetState struct {
 	// hasRecord means that the store has a record of the target, or will get one.
 	hasRecord bool
 
+	// ready means that a Service may send traffic to endpoint, and is stored too. endpoint is zero
+	// if the target can't be in a Service. See serving.go.
+	ready    bool
+	endpoint netip.Addr
+
 	// reason and message explain the current verdict. They may be newer than those of the last
 	// transition.
 	reason  check.Reason
@@ -99,6 +105,7 @@ func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord
 		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
+	target.loadEndpoint(stored)
 	return target
 }
 
