@@ -72,6 +72,8 @@ type parts map[string]func(context.Context, *client.Client, *details) error
 // views are open. Only a new view, or a change of an object's state, causes additional calls.
 type detailCache struct {
 	client *client.Client
+	// now returns the coordinator's time.
+	now func() time.Time
 	// work is the context of all calls to the coordinator. The field running tracks the goroutines
 	// of these calls.
 	work    context.Context
@@ -157,11 +159,11 @@ func (c *detailCache) read(needs parts) *details {
 		})
 	}
 	calls.Wait()
-	d.Time = time.Now()
+	d.Time = c.now()
 	return d
 }
 
-func targetParts(t *target, since time.Duration) parts {
+func targetParts(t *target, since time.Duration, clock func() time.Time) parts {
 	namespace, name, url, node := t.GetNamespace(), t.GetCheck(), t.GetTarget(), t.GetNode()
 	return parts{
 		"Series": func(ctx context.Context, c *client.Client, d *details) (err error) {
@@ -173,7 +175,7 @@ func targetParts(t *target, since time.Duration) parts {
 			// Read the clock before the call. The target's history reaches only up to the moment
 			// when the coordinator reads it. With a later value of now, the uptime would count the
 			// time after that moment as measured.
-			now := time.Now()
+			now := clock()
 			r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: namespace, Name: name, Target: url, Node: node})
 			if err != nil {
 				return err

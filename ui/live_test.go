@@ -113,7 +113,7 @@ func TestViewShowsNewDetailsEachSecondAndWhenItsObjectChanges(t *testing.T) {
 }
 
 func newDetailCache(t *testing.T) *detailCache {
-	cache := &detailCache{work: t.Context(), views: map[string]*cachedView{}}
+	cache := &detailCache{now: time.Now, work: t.Context(), views: map[string]*cachedView{}}
 	t.Cleanup(cache.running.Wait)
 	return cache
 }

@@ -62,6 +62,7 @@ type mirror struct {
 	log     *slog.Logger
 	changed chan struct{}
 	current atomic.Pointer[snapshot]
+	clock   clusterClock
 	// due ends the pause of the polls whose results an action changes. The key is the name of the
 	// source.
 	due map[string]chan struct{}
@@ -168,6 +169,7 @@ func (m *mirror) run(ctx context.Context, loaded func()) {
 	checks := &musterv1.CheckFilter{Namespace: m.cfg.Namespace, LabelSelector: m.cfg.Selector}
 	start("checks", follow(m, &m.checks, &musterv1.WatchChecksRequest{Filter: checks}, objectKey))
 	start("targets", follow(m, &m.targets, &musterv1.WatchCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true}, targetKey))
+	start("clock", m.pollClock)
 	start("uptime", m.pollUptime)
 	start("outages", m.pollOutages)
 	start("notices", m.pollNotices)
@@ -224,7 +226,7 @@ func (m *mirror) snapshot() *snapshot {
 	c.jobs = maps.Clone(c.jobs)
 	c.behind = maps.Clone(c.behind)
 	m.mu.Unlock()
-	return newSnapshot(&c, m.cfg.Public, time.Now())
+	return newSnapshot(&c, m.cfg.Public, m.clock.now())
 }
 
 // update changes the state, and asks for a new snapshot.
@@ -248,7 +250,7 @@ func (m *mirror) report(source string, err error) {
 		delete(m.behind, source)
 	}
 	if len(m.behind) == 0 {
-		m.contact = time.Now()
+		m.contact = m.clock.now()
 		m.graceEnd = m.contact.Add(publicGrace)
 	}
 }
@@ -312,6 +314,12 @@ func (m *mirror) pollCoordinators(ctx context.Context, _ string) (time.Duration,
 		store(m, &m.coordinators, r)
 	}
 	return contactInterval, err
+}
+
+func (m *mirror) pollClock(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, contactTimeout)
+	defer cancel()
+	return clockInterval, m.clock.adjust(ctx, m.client)
 }
 
 // pollStatus reads the warnings, receivers and failovers, and returns the pause until the next

@@ -191,6 +191,7 @@ func newServer(cfg Config, listener net.Listener, c, visitors *client.Client, lo
 	s.viewers = newViewers()
 	s.reports = reportpage.NewReader(c.Checks)
 	s.details.client = c
+	s.details.now = s.mirror.clock.now
 	s.details.views = map[string]*cachedView{}
 	return s
 }
@@ -269,6 +270,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "private, no-cache")
+	// The script counts ages from this time.
+	h.Set("Date", s.mirror.clock.now().UTC().Format(http.TimeFormat))
 	if code, why := s.refusal(w, r); code != 0 {
 		// A refused client could otherwise keep the server busy with many requests whose responses
 		// it never reads.

@@ -29,6 +29,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -55,6 +56,8 @@ type fakeCluster struct {
 	// handlers replace methods, and watches has the latest call of each method.
 	handlers map[string]func(grpc.ServerStream)
 	watches  map[string]grpc.ServerStream
+	// clockOffset is how far the coordinator's clock is ahead.
+	clockOffset time.Duration
 	fakeWrites
 }
 
@@ -70,6 +73,9 @@ func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
 	if handler != nil {
 		handler(stream)
 		return nil
+	}
+	if method == "GetTime" && !down {
+		return stream.SendMsg(&musterv1.GetTimeResponse{Time: timestamppb.New(time.Now().Add(f.clockOffset))})
 	}
 	if md, _ := metadata.FromIncomingContext(stream.Context()); len(md["authorization"]) > 0 {
 		return f.serveVisitor(method, strings.TrimPrefix(md["authorization"][0], "Bearer "), stream)
@@ -366,7 +372,7 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 		f.mu.Lock()
 		methods := strings.Join(slices.Sorted(maps.Keys(f.calls)), " ")
 		f.mu.Unlock()
-		if methods != "ListCheckTargets ListCoordinators ListNotices ListOutages WatchCheckTargets WatchChecks" {
+		if methods != "GetTime ListCheckTargets ListCoordinators ListNotices ListOutages WatchCheckTargets WatchChecks" {
 			t.Errorf("it has called %s", methods)
 		}
 

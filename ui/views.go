@@ -390,7 +390,7 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 	switch {
 	case v.Name == "target" && t != nil:
 		v.Range = selectRange(query, "24h")
-		v.Object, v.Details = t, get("target "+v.Range.Name+targetKey(t.CheckTarget), t.State, targetParts(t, v.Range.Length))
+		v.Object, v.Details = t, get("target "+v.Range.Name+targetKey(t.CheckTarget), t.State, targetParts(t, v.Range.Length, cache.now))
 	case v.Name == "target" && hasSeveral:
 		v.Name = "checks"
 		query.Set("q", cmp.Or(query.Get("q"), "check="+title(namespace, name)))

@@ -34,7 +34,11 @@ func (a action) postIncident(ctx context.Context) (*Change, error) {
 	if !want.AllChecks && len(want.Checks) == 0 {
 		return nil, fieldError{"checks", "Select at least one check, or all."}
 	}
-	namespace, date := a.form.Get("namespace"), time.Now().UTC().Format(time.DateOnly)
+	now, err := a.api.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	namespace, date := a.form.Get("namespace"), now.UTC().Format(time.DateOnly)
 	// The loop ends with ctx at the latest.
 	for n := 1; ; n++ {
 		meta := &musterv1.ObjectMeta{Namespace: namespace, Name: fmt.Sprint("incident-", date, "-", n)}
@@ -64,9 +68,13 @@ func (a action) updateIncident(ctx context.Context) (*Change, error) {
 }
 
 func (a action) resolveIncident(ctx context.Context) (*Change, error) {
+	now, err := a.api.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
 	return a.editIncident(ctx, func(n *musterv1.Notice) {
 		if n.GetStatus().GetActive() {
-			n.Spec.EndTime = timestamppb.Now()
+			n.Spec.EndTime = timestamppb.New(now)
 		}
 	})
 }

@@ -71,9 +71,12 @@ func (a action) silenceUntilMorning(ctx context.Context) (*Change, error) {
 	if err != nil {
 		return nil, errors.New("the time zone of your browser is not known")
 	}
-	now := time.Now().In(zone)
+	now, err := a.api.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
 	// Round up, so that the end does not read as 07:59.
-	return a.silence(ctx, nextMorning(now).Sub(now).Truncate(time.Second)+time.Second)
+	return a.silence(ctx, nextMorning(now.In(zone)).Sub(now).Truncate(time.Second)+time.Second)
 }
 
 // nextMorning returns the next time after now at which a clock in the zone of now shows
