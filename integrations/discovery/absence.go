@@ -54,7 +54,7 @@ func (r *round) noteAbsent(key string, grace time.Duration) (graceEnd time.Time,
 // A round that may not prune neither begins nor extends a pause.
 func (r *round) absenceOf(stored *musterv1.Check, unlisted []string, graceEnd time.Time) check.Absence {
 	if r.mayPrune() {
-		return check.Absence{Targets: unlisted, Until: graceEnd.Add(r.Interval + sourceTimeout)}
+		return check.Absence{Targets: unlisted, Until: graceEnd.Add(r.Interval + sourceTimeout + r.clockOffset)}
 	}
 	earlier := check.ReadAbsence(stored.GetMeta().GetAnnotations(), stored.GetSpec().GetTargets())
 	earlier.Targets = slices.DeleteFunc(earlier.Targets, func(target string) bool { return !slices.Contains(unlisted, target) })

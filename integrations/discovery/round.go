@@ -56,6 +56,9 @@ const (
 type round struct {
 	*discovery
 	start time.Time
+	// clockOffset is the coordinator's time minus the local time. It is rounded, so that each round
+	// computes the same end for a pause.
+	clockOffset time.Duration
 	// wasAbsent has the stored checks and targets that the source did not list in the previous
 	// round, with the time since when they are missing. It is the previous round's value of
 	// discovery.absent.
@@ -334,6 +337,11 @@ func (r *round) sync(ctx context.Context, c *object.Client) error {
 	if err != nil {
 		return err
 	}
+	now, err := c.Now(ctx)
+	if err != nil {
+		return err
+	}
+	r.clockOffset = time.Until(now).Round(10 * time.Second)
 	for _, check := range checks {
 		r.stored[check.Meta.Name] = check
 	}

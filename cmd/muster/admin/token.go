@@ -168,10 +168,14 @@ func listTokens(ctx context.Context, o *command.Options, c *object.Client) error
 	if o.Printer.Format != "table" {
 		return o.Printer.Value(output.List(r.GetTokens(), tokenValue))
 	}
+	now, err := c.Now(ctx)
+	if err != nil {
+		return err
+	}
 	rows := [][]string{}
 	for _, t := range r.GetTokens() {
 		left := "expired"
-		if d := time.Until(t.GetExpireTime().AsTime()); d > 0 {
+		if d := t.GetExpireTime().AsTime().Sub(now); d > 0 {
 			left = display.Duration(d)
 		}
 		uses := fmt.Sprint(t.GetUsesLeft())

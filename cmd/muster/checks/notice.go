@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,6 +62,7 @@ Incident is only a text. "muster create update notice/NAME" adds a dated text, a
 			// This has only the value of -n. The method send also gets the namespace of the
 			// context, because it has read the config.
 			r.notice.Namespace = o.Namespace
+			r.setEnd(time.Now())
 			created, err := admitLocally(kind.Notice, &r.notice, noticeFlagNames)
 			if err != nil {
 				return err
@@ -126,18 +128,18 @@ func (r *noticeFlags) setTimes() (err error) {
 	case s.TimeZone != "" && r.start == "":
 		return cli.Usagef("--time-zone applies only to --schedule or --start")
 	}
-	start := time.Now()
 	if r.start != "" {
-		if start, err = parseStart(r.start, s.TimeZone); err != nil {
-			return err
-		}
-		s.StartTime = start
+		s.StartTime, err = parseStart(r.start, s.TimeZone)
 		s.TimeZone = ""
 	}
-	if r.length > 0 {
-		s.EndTime = start.Add(r.length).Truncate(time.Second)
+	return err
+}
+
+// setEnd applies --for to a notice without a schedule.
+func (r *noticeFlags) setEnd(now time.Time) {
+	if s := &r.notice.Spec; s.Schedule == "" && r.length > 0 {
+		s.EndTime = cmp.Or(s.StartTime, now).Add(r.length).Truncate(time.Second)
 	}
-	return nil
 }
 
 // parseStart parses --start. A time without an offset is in the named zone, or in the local one if
@@ -159,6 +161,11 @@ func parseStart(text, zoneName string) (_ time.Time, err error) {
 
 func (r *noticeFlags) send(ctx context.Context, o *command.Options, c *object.Client) error {
 	r.notice.Namespace = o.Namespace
+	now, err := c.Now(ctx)
+	if err != nil {
+		return err
+	}
+	r.setEnd(now)
 	request := kind.Request{Object: kind.Notice.ToProto(&r.notice), ValidateOnly: r.dryRun == cli.ServerDryRun}
 	created, err := kind.Notice.Call(ctx, c, kind.Create, request)
 	if len(apicall.FieldViolations(err)) > 0 {
@@ -197,12 +204,16 @@ func CreateUpdateCommand(o *command.Options) *cobra.Command {
 				return cli.Usagef("--message: want the text of the update")
 			}
 			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
+				now, err := c.Now(ctx)
+				if err != nil {
+					return err
+				}
 				ref := o.Ref(kind.Notice, name)
 				done := "updated"
-				_, err := object.Edit(ctx, c, ref, func(notice *musterv1.Notice) error {
+				_, err = object.Edit(ctx, c, ref, func(notice *musterv1.Notice) error {
 					notice.Spec.Updates = append(notice.Spec.Updates, &musterv1.NoticeUpdate{Message: message})
 					if resolve {
-						done = "updated, and " + closeWindow(notice)
+						done = "updated, and " + closeWindow(notice, now)
 					}
 					return nil
 				})
@@ -221,9 +232,9 @@ func CreateUpdateCommand(o *command.Options) *cobra.Command {
 
 // endNotice ends a notice (a maintenance or an incident) that is active now, and returns a text for
 // the user.
-func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
+func endNotice(ctx context.Context, c *object.Client, ref object.Ref, now time.Time) (done string, err error) {
 	_, err = object.EditIfChanged(ctx, c, ref, func(notice *musterv1.Notice) error {
-		done = closeWindow(notice)
+		done = closeWindow(notice, now)
 		return nil
 	})
 	return done, err
@@ -231,7 +242,7 @@ func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done stri
 
 // closeWindow changes an active notice so that it ends now, and returns a text for the user. If the
 // notice repeats on a schedule, only the current period ends.
-func closeWindow(notice *musterv1.Notice) string {
+func closeWindow(notice *musterv1.Notice, now time.Time) string {
 	status := notice.GetStatus()
 	switch {
 	case status.GetActive():
@@ -242,12 +253,12 @@ func closeWindow(notice *musterv1.Notice) string {
 		return "is not active"
 	}
 	if notice.Spec.Schedule == "" {
-		notice.Spec.EndTime = timestamppb.Now()
+		notice.Spec.EndTime = timestamppb.New(now)
 		return "ended"
 	}
 	annotations := map[string]string{}
 	maps.Copy(annotations, notice.Meta.Annotations)
-	annotations[spec.AnnotationResumed] = time.Now().UTC().Format(time.RFC3339)
+	annotations[spec.AnnotationResumed] = now.UTC().Format(time.RFC3339)
 	notice.Meta.Annotations = annotations
 	return "ended until its next window"
 }

@@ -22,7 +22,6 @@ import (
 
 // PauseCommand returns "muster pause".
 func PauseCommand(o *command.Options) *cobra.Command {
-	var length time.Duration
 	var p pause
 	cmd := &cobra.Command{
 		Use: "pause check/NAME… | -l SELECTOR | --all  --for DURATION", Short: "Pause the alerts of checks",
@@ -32,14 +31,13 @@ In a real outage, use "muster ack" or "muster silence". They stop only the messa
   muster pause -l group=apps --for 10m --reason 'deploying version 2'
   muster resume -l group=apps`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if length < time.Second {
+			if p.length < time.Second {
 				return cli.Usagef("--for: want the length of the pause, such as 2h")
 			}
-			p.until = time.Now().Add(length).UTC().Format(time.RFC3339)
 			return p.run(cmd, o, args)
 		},
 	}
-	cli.DurationFlag(cmd.Flags(), &length, "for", "`duration` of the pause, such as 2h or 1d (required)")
+	cli.DurationFlag(cmd.Flags(), &p.length, "for", "`duration` of the pause, such as 2h or 1d (required)")
 	cmd.Flags().StringVar(&p.reason, "reason", "", `why the checks are paused; "muster get checks" shows it`)
 	p.selectionFlags(cmd, o)
 	o.ObjectFlags(cmd, command.CompleteObjects(o))
@@ -66,17 +64,17 @@ func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	}
 }
 
-// pause is a request to pause or resume the selected checks. until is the end of the pause, in RFC
-// 3339 format. If until is empty, the checks are resumed.
+// pause is a request to pause or resume the selected checks. If length is 0, they are resumed.
 type pause struct {
-	until, reason string
-	all           bool
+	length time.Duration
+	reason string
+	all    bool
 }
 
 // accepts reports whether the request p supports the kind of the object n. A check can be paused
 // and resumed. A notice (a maintenance or an incident) can only be resumed, which ends the notice.
 func (p *pause) accepts(n object.Name) bool {
-	resumesNotice := n.Kind == kind.Notice && p.until == ""
+	resumesNotice := n.Kind == kind.Notice && p.length == 0
 	return n.Kind == kind.Check || resumesNotice
 }
 
@@ -93,7 +91,7 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 		args = []string{kind.Check.Plural()}
 	}
 	names, err := command.ParseNames(args)
-	wantsSilence := p.until != "" && len(names) > 0 && !p.accepts(names[0]) && alerts.IsSubject(names[0].Kind)
+	wantsSilence := p.length > 0 && len(names) > 0 && !p.accepts(names[0]) && alerts.IsSubject(names[0].Kind)
 	if wantsSilence {
 		return refusePause(names[0])
 	}
@@ -108,9 +106,13 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 		if err != nil {
 			return err
 		}
+		now, err := c.Now(ctx)
+		if err != nil {
+			return err
+		}
 		failed := len(refs) == 0
 		for _, ref := range refs {
-			switch done, err := p.apply(ctx, c, ref); {
+			switch done, err := p.apply(ctx, c, ref, now); {
 			case err == nil && o.AllNamespaces:
 				fmt.Fprintln(o.Env.Stdout, ref, "in namespace", ref.Namespace, done)
 			case err == nil:
@@ -149,11 +151,14 @@ func outageOf(status *musterv1.CheckStatus) string {
 
 // apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as
 // "resumed".
-func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
+func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref, now time.Time) (done string, err error) {
 	if ref.Kind == kind.Notice {
-		return endNotice(ctx, c, ref)
+		return endNotice(ctx, c, ref, now)
 	}
-	var notice, outage string
+	var until, notice, outage string
+	if p.length > 0 {
+		until = now.Add(p.length).UTC().Format(time.RFC3339)
+	}
 	var absentUntil time.Time
 	changed, err := object.EditIfChanged(ctx, c, ref, func(check *musterv1.Check) error {
 		notice = check.GetStatus().GetPausedBy()
@@ -161,7 +166,7 @@ func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (do
 		absentUntil = new(spec.Meta{Annotations: check.Meta.Annotations}).AnnotatedTime(spec.AnnotationAbsentUntil)
 		annotations := map[string]string{}
 		maps.Copy(annotations, check.Meta.Annotations)
-		for key, value := range map[string]string{spec.AnnotationPauseUntil: p.until, spec.AnnotationPauseReason: p.reason} {
+		for key, value := range map[string]string{spec.AnnotationPauseUntil: until, spec.AnnotationPauseReason: p.reason} {
 			annotations[key] = value
 			if value == "" {
 				delete(annotations, key)
@@ -170,16 +175,16 @@ func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (do
 		check.Meta.Annotations = annotations
 		return nil
 	})
-	if err == nil && outage != "" && p.until != "" {
+	if err == nil && outage != "" && until != "" {
 		c.Warnings = append(c.Warnings, fmt.Sprintf(`%s is %s. The pause ends its alert, shows as maintenance, and leaves the outage out of `+
 			`its uptime. To stop only the messages, run "muster resume %[1]s", and then "muster ack %[1]s" or "muster silence %[1]s"`, ref, outage))
 	}
 	switch {
-	case p.until != "":
-		return "paused until " + p.until, err
+	case until != "":
+		return "paused until " + until, err
 	case notice != "":
 		return fmt.Sprintf(`is still paused by notice/%s; "muster resume notice/%[1]s" ends that`, notice), err
-	case time.Now().Before(absentUntil):
+	case now.Before(absentUntil):
 		return "still has paused targets, because their source no longer lists them", err
 	case changed:
 		return "resumed", err
