@@ -28,13 +28,17 @@ func statusCommand(o *command.Options) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			var silences silenceCounts
+			if s.GetLeader() != "" {
+				silences = countSilences(listSilences(ctx, c))
+			}
 			if o.Printer.Format != "table" {
-				return o.Printer.Value(statusValue(s))
+				return o.Printer.Value(statusValue(s, silences))
 			}
 			// Ignore an error, so that the status is still printed. The alerts are only needed for
 			// one line of the output.
 			alerts, _ := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{PageSize: 1})
-			return printStatus(o.Env.Stdout, c.Target.Server, s, len(alerts.GetAlerts()) > 0)
+			return printStatus(o.Env.Stdout, c.Target.Server, s, len(alerts.GetAlerts()) > 0, silences)
 		}),
 	}
 	o.ConnectFlags(cmd)
@@ -42,7 +46,7 @@ func statusCommand(o *command.Options) *cobra.Command {
 	return cmd
 }
 
-func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, alertsFire bool) error {
+func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, alertsFire bool, silences silenceCounts) error {
 	leader := cmp.Or(s.GetLeader(), "none: pods are not scheduled or moved until a leader is elected")
 	store := fmt.Sprintf("writable, revision %d", s.GetRevision())
 	if !s.GetWritable() {
@@ -86,6 +90,9 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	}
 	if alertsFire {
 		rows = append(rows, [2]string{"alerts", `FIRING: see "muster get alerts"`})
+	}
+	if silences != (silenceCounts{}) {
+		rows = append(rows, [2]string{"silences", silences.line()})
 	}
 	for _, r := range s.GetReceivers() {
 		rows = append(rows, [2]string{"receiver", receiverLine(r, s.GetReceivers())})
@@ -191,9 +198,11 @@ type statusJSON struct {
 
 	SnapshotIntervalMS *float64 `json:"snapshot_interval_ms,omitempty"`
 	SnapshotAgeMS      *float64 `json:"snapshot_age_ms,omitempty"`
+
+	silenceCounts
 }
 
-func statusValue(s *musterv1.GetStatusResponse) statusJSON {
+func statusValue(s *musterv1.GetStatusResponse, silences silenceCounts) statusJSON {
 	return statusJSON{
 		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
 		s.GetProbes(), s.GetCheckTargets(), s.GetFrozen(),
@@ -203,5 +212,6 @@ func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 		append([]any{}, output.Map(s.GetReceivers(), func(r *musterv1.Receiver) any { return kind.ProtoJSON(r) })...),
 		output.Map(s.GetProblems(), func(p *musterv1.Problem) any { return kind.ProtoJSON(p) }),
 		s.GetTargetsWithoutHistory(), s.GetPodNetwork(), display.Millis(s.GetSnapshotInterval()), display.Millis(s.GetSnapshotAge()),
+		silences,
 	}
 }

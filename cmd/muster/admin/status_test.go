@@ -21,7 +21,7 @@ func TestStatusSaysThatAChangeOfThePodNetworkWaitsForAnOldLeader(t *testing.T) {
 	} {
 		var out strings.Builder
 		s := &musterv1.GetStatusResponse{Version: c.leader, PodNetwork: c.mode, Coordinators: []*musterv1.Coordinator{{Version: c.follower}}}
-		if err := printStatus(&out, "", s, false); err != nil || strings.Contains(out.String(), "waits") != c.waits {
+		if err := printStatus(&out, "", s, false, silenceCounts{}); err != nil || strings.Contains(out.String(), "waits") != c.waits {
 			t.Errorf("%+v: error %v, output:\n%s", c, err, &out)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -34,6 +33,10 @@ page:NAME is the page on the machine of the coordinator NAME, which renews its c
 			if err != nil {
 				return err
 			}
+			now, err := c.Now(ctx)
+			if err != nil {
+				return err
+			}
 			header := []string{"NAME", "ROLE", "EXPIRES IN"}
 			showsTokens := slices.ContainsFunc(r.GetUsers(), func(u *musterv1.User) bool { return u.GetTokenCount() > 0 })
 			if showsTokens {
@@ -41,10 +44,10 @@ page:NAME is the page on the machine of the coordinator NAME, which renews its c
 			}
 			rows := [][]string{}
 			for _, u := range r.GetUsers() {
-				left := display.Duration(time.Until(u.GetExpireTime().AsTime()))
+				left := display.Duration(u.GetExpireTime().AsTime().Sub(now))
 				if u.GetRole() == musterv1.Role_ROLE_UNSPECIFIED {
 					left = "-"
-				} else if u.GetExpireTime().AsTime().Before(time.Now()) {
+				} else if u.GetExpireTime().AsTime().Before(now) {
 					left = "(expired)"
 				} else if u.GetOldCa() {
 					left = "(old CA)"
@@ -61,17 +64,22 @@ page:NAME is the page on the machine of the coordinator NAME, which renews its c
 	revoke := &cobra.Command{
 		Use: "revoke NAME", Args: cobra.ExactArgs(1), Short: "Revoke all certificates and API tokens of a user",
 		Long: `Revoke all certificates and API tokens that were issued for a name so far. Their open watches, logs and execs end.
-Later ones with this name are valid. After "muster user revoke admin", each coordinator writes a new client.yaml.`,
+Later ones with this name are valid. After "muster user revoke admin", each coordinator writes a new client.yaml.
+The user's silences and acknowledgements stay, and the command names them.`,
 		Example: "  muster user revoke ada",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
+			// Users may revoke themselves, and can't read anything after that.
+			silences := listSilences(ctx, c)
 			r, err := c.Credentials.RevokeUser(ctx, &musterv1.RevokeUserRequest{Name: args[0]})
 			if err != nil {
 				return err
 			}
 			if !r.GetKnown() {
+				printSilencesOf(o.Env.Stdout, args[0], silences)
 				return fmt.Errorf(`the name %q is revoked, but no certificate or token was known for it: "muster user list" shows the names`, args[0])
 			}
 			fmt.Fprintf(o.Env.Stdout, "user %s revoked\n", args[0])
+			printSilencesOf(o.Env.Stdout, args[0], silences)
 			if strings.HasPrefix(args[0], identity.PagePrefix) {
 				fmt.Fprintln(o.Env.Stderr, "to give that page new credentials, run on its machine: install /dev/null", identity.PageViewerFile)
 			}

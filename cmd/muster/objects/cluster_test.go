@@ -128,6 +128,7 @@ func clusterWithAlerter(t testing.TB, alerter fixedAlerter) *cluster {
 		Log:          log, Now: time.Now, Troubles: past,
 	}).Register(server)
 	musterv1.RegisterCoordinatorServiceServer(server, coordinatorServer{})
+	musterv1.RegisterCredentialServiceServer(server, musterv1.UnimplementedCredentialServiceServer{})
 	c.wg.Go(func() { _ = server.Serve(l) })
 	t.Cleanup(func() {
 		cancel()

@@ -1,6 +1,7 @@
 package objects
 
 import (
+	"errors"
 	"maps"
 	"strings"
 	"testing"
@@ -58,6 +59,7 @@ func TestSilenceMatchesWhatTheArgumentsName(t *testing.T) {
 		}
 	}
 	s.shows("silence pod/site-1 --for 1h", `pod/site-1 has no alerts of its own: name its owner, deployment/site\nexit 1`)
+	s.shows("silence -A -l severity=critical --for 30d", `other than severity`)
 	s.shows("silence -l team=shpo --for 1h", `warning: the selector matches no check`)
 	s.shows("silence -l team=shop --for 1h", `until [\d: -]+\nexit 0`)
 }
@@ -132,4 +134,23 @@ func TestAlertsAndWhySayWhoHasSilencedThem(t *testing.T) {
 	s.shows("get alerts", taken+` Down: a: the cause\n.*`+silenced)
 	s.shows("why check/a", taken)
 	s.shows("why site-1", silenced)
+}
+
+func TestStatusCountsSilencesAndARevocationNamesThoseOfItsUser(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	respond[*musterv1.GetStatusRequest](c, &musterv1.GetStatusResponse{Leader: "m1"})
+	respond[*musterv1.RevokeUserRequest](c, &musterv1.RevokeUserResponse{Known: true})
+	by := func(user, name string, taken *musterv1.Acknowledgement) *musterv1.Silence {
+		return &musterv1.Silence{Meta: &musterv1.ObjectMeta{Name: name}, Spec: &musterv1.SilenceSpec{CreatedBy: user, Acknowledgement: taken}}
+	}
+	respond[*musterv1.ListSilencesRequest](c, &musterv1.ListSilencesResponse{Silences: []*musterv1.Silence{
+		by("ann", "a", nil), by("anna", "b", nil), by("ann", "c", &musterv1.Acknowledgement{Title: "Down: shop"}),
+	}})
+	s := newShell(t, c)
+	s.shows("status", `silences: 2 silences, 1 acknowledgement:`)
+	s.shows("status -o json", `"silences": ?2`)
+	s.shows("user revoke ann", `^user ann revoked\n[^\n]*silence/a" ends that\n"Down: shop" stays [^\n]*silence/c" ends that\nexit 0`)
+	fail[*musterv1.ListSilencesRequest](c, errors.New("broken"))
+	s.shows("user revoke ann", `^user ann revoked\nwarning: cannot list the silences.*\nexit 0`)
 }
