@@ -73,6 +73,11 @@ spec: {targets: [%q], periodSeconds: 2, alertAfterSeconds: 1}
 	}
 
 	for range 3 {
+		// A restarted coordinator knows the leader at once, but can take over only after it has
+		// read the full store.
+		if len(coordinators) > 1 {
+			m.awaitHealthy()
+		}
 		leader, _ := m.awaitLeader(coordinators...)
 		before := m.leases()
 		killServer(m.Cluster, coordinatorName(leader))
