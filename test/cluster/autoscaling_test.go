@@ -79,7 +79,7 @@ func TestOnHostsSixHundredEphemeralMachinesNeedNoCommand(t *testing.T) {
 	// revocations when their certificates expire, and failovers beyond the newest 1,000.
 	mayGrow := map[string]int{
 		"events": 10 * total, "config/departure": 3 * g.booted, "checkseries": 10, "config/node": total, "failovers": 3 * g.booted,
-		"alerts": 5, "config": 10,
+		"alerts": 5, "config": 10, "deployrevisions": scalingRounds,
 	}
 	g.awaitState("the records of the deleted nodes are gone", func() bool {
 		for family, n := range g.countRecords() {
