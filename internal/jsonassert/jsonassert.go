@@ -1,8 +1,8 @@
-// Package jsonassert validates and applies the assertions of checks on JSON bodies.
+// Package jsonassert validates and applies the assertions of checks on JSON bodies and SQL results.
 // docs/reference/checks.md has the rules for users.
 //
-// path.go selects values, and value.go compares them. The package has no clock: its caller limits
-// the time through a [Budget].
+// path.go selects values, and value.go compares them. partial.go handles a list whose end is
+// unknown. The package has no clock: its caller limits the time through a [Budget].
 //
 // # Why no library evaluates the paths
 //
@@ -188,54 +188,93 @@ func (a *Assertion) violation(value any, budget Budget) string {
 	return ""
 }
 
-// Judge applies the assertion to a document that Parse has returned. The result violation is "" if
-// the assertion holds. Otherwise it describes the failure without quoting the document. The result
-// seen describes the part of the document that failed, and may be long.
-func (a *Assertion) Judge(document any, budget Budget) (violation, seen string) {
+// Judgment is the result of an assertion. The zero value means that the assertion holds.
+type Judgment struct {
+	// Violation describes a failure without quoting the document.
+	Violation string
+	// Seen describes the part of the document that failed, and may be long.
+	Seen string
+	// Undecided is true if the result depends on the unknown items of a [Partial].
+	Undecided bool
+}
+
+// Judge applies the assertion to a document. Its values must have the types that Parse returns, or
+// the type [Partial].
+func (a *Assertion) Judge(document any, budget Budget) Judgment {
 	values := a.path.selectFrom(document)
-	// The assertion is about a length, and the path can select several values. The length is then
-	// the number of selected values. So put the values into one list, whose length judgeValue
-	// measures.
 	if a.spec.OfLength && a.path.endsInList {
-		present := slices.DeleteFunc(slices.Clone(values), isMissing)
-		allowsPart := a.spec.AllowMissing && len(present) > 0
-		if len(present) == len(values) || allowsPart {
-			values = []any{present}
-		} else {
-			values = []any{missing{document}}
-		}
+		return a.judgeCount(values, document, budget)
 	}
 	if len(values) == 0 {
 		values = []any{missing{document}}
 	}
+	// Without a known value, the path may select nothing.
+	undecided := len(values) == 1 && isUnread(values[0])
 	for _, value := range values {
-		if violation, seen := a.judgeValue(value, budget); violation != "" {
-			return violation, seen
+		judgment := a.judgeValue(value, budget)
+		if judgment.Violation != "" {
+			return judgment
 		}
+		undecided = undecided || judgment.Undecided
 	}
-	return "", ""
+	return Judgment{Undecided: undecided}
 }
 
-func (a *Assertion) judgeValue(value any, budget Budget) (violation, seen string) {
+// judgeCount judges a length for a path that can select several values. The length is then the
+// number of selected values.
+func (a *Assertion) judgeCount(values []any, document any, budget Budget) Judgment {
+	present := []any{}
+	var hasMissing, hasUnread, mayEndEarly bool
+	for _, value := range values {
+		switch value := value.(type) {
+		case missing:
+			hasMissing = true
+		case unread:
+			hasUnread = true
+			mayEndEarly = mayEndEarly || value.mayEndEarly
+		default:
+			present = append(present, value)
+		}
+	}
+	allowsPart := a.spec.AllowMissing && len(present) > 0
+	switch {
+	case mayEndEarly && !allowsPart:
+		return Judgment{Undecided: true}
+	case hasMissing && !allowsPart:
+		return a.judgeValue(missing{document}, budget)
+	case hasUnread:
+		return a.judgeOpenLength(len(present), budget)
+	}
+	return a.judgeValue(present, budget)
+}
+
+func (a *Assertion) judgeValue(value any, budget Budget) Judgment {
 	subject := a.spec.Path
 	mayBeMissing := a.spec.Absent || a.spec.AllowMissing
+	violation := ""
 	switch {
 	case isMissing(value) && mayBeMissing:
 	case isMissing(value):
-		return "the JSON body has no " + subject, "found only " + Text(value.(missing).parent)
+		return Judgment{Violation: "the JSON body has no " + subject, Seen: "found only " + Text(value.(missing).parent)}
+	case isUnread(value):
+		return Judgment{Undecided: a.spec.Absent || a.spec.Compares() || value.(unread).mayEndEarly}
 	case a.spec.Absent:
 		violation = "must be absent"
+	case a.spec.OfLength && isPartial(value):
+		return a.judgeOpenLength(len(value.(Partial)), budget)
 	case a.spec.OfLength && lengthOf(value) < 0:
 		violation = "has no length"
 	case a.spec.OfLength:
 		subject = "the length of " + subject
 		value = json.Number(Text(lengthOf(value)))
 		violation = a.violation(value, budget)
+	case hasPartial(value):
+		return Judgment{Undecided: a.spec.Compares()}
 	default:
 		violation = a.violation(value, budget)
 	}
 	if violation == "" {
-		return "", ""
+		return Judgment{}
 	}
-	return subject + " " + violation, "it is " + cmp.Or(Text(value), "empty")
+	return Judgment{Violation: subject + " " + violation, Seen: "it is " + cmp.Or(Text(value), "empty")}
 }

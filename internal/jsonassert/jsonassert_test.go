@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -39,8 +38,8 @@ func judge(t rapid.TB, assertion check.JSONAssertion, body string) string {
 	if errs != nil || !valid {
 		t.Fatalf("%s in %s: %v", assertion.Path, body, errs)
 	}
-	violation, seen := compiled.Judge(document, jsonassert.Budget{Remains: func() bool { return true }, Match: (*regexp.Regexp).MatchString})
-	return strings.TrimSuffix(violation+": "+seen, ": ")
+	judgment := compiled.Judge(document, unlimited)
+	return strings.TrimSuffix(judgment.Violation+": "+judgment.Seen, ": ")
 }
 
 func TestAssertionsSeparateGoodBodiesFromBadOnes(t *testing.T) {

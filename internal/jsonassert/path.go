@@ -98,9 +98,12 @@ func (p path) selectFrom(root any) []any {
 		parents := values
 		values = nil
 		for _, parent := range parents {
-			if isMissing(parent) {
+			switch parent.(type) {
+			case missing:
 				values = append(values, parent)
-			} else {
+			case unread:
+				values = append(values, unread{mayEndEarly: true})
+			default:
 				values = append(values, next(parent)...)
 			}
 		}
@@ -112,6 +115,8 @@ func children(parent any) (values []any) {
 	switch parent := parent.(type) {
 	case []any:
 		return parent
+	case Partial:
+		return append(slices.Clone(parent), unread{})
 	case map[string]any:
 		for _, key := range slices.Sorted(maps.Keys(parent)) {
 			values = append(values, parent[key])
@@ -152,7 +157,10 @@ func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
 	if !start.Known && !end.Known && !stride.Known {
 		return children, nil
 	}
-	return func(parent any) (values []any) {
+	return func(parent any) []any {
+		if partial, is := parent.(Partial); is {
+			return partial.slice(start.Value, end.Value, stride.Value)
+		}
 		list, _ := parent.([]any)
 		from, to := start.Value, end.Value
 		if from < 0 {
@@ -164,11 +172,15 @@ func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
 		if list == nil || from < 0 || from > to || to > len(list) {
 			return []any{missing{parent}}
 		}
-		for chunk := range slices.Chunk(list[from:to], max(1, stride.Value)) {
-			values = append(values, chunk[0])
-		}
-		return values
+		return everyNth(list[from:to], stride.Value)
 	}, nil
+}
+
+func everyNth(list []any, stride int) (values []any) {
+	for chunk := range slices.Chunk(list, max(1, stride)) {
+		values = append(values, chunk[0])
+	}
+	return values
 }
 
 // compileFilter compiles [?(…)]. As in kubectl, a filter skips the items that lack its field.
@@ -181,6 +193,10 @@ func compileFilter(filter *jsonpath.FilterNode) (step, error) {
 	right, rightErr := compileOperand(filter.Right)
 	return func(parent any) (values []any) {
 		for _, item := range children(parent) {
+			if isUnread(item) || isPartial(item) {
+				values = append(values, unread{})
+				continue
+			}
 			others := slices.DeleteFunc(right(item), isMissing)
 			matches := func(value any) bool { return len(others) == 1 && !isMissing(value) && holds(value, others[0]) }
 			if isMissing(item) || slices.ContainsFunc(left(item), matches) {

@@ -118,7 +118,7 @@ func (p *Probe) compileRequest(settings *check.HTTP, values map[string]string) (
 	if h.bodyPatterns, err = compilePatterns(slices.Concat(h.FailIfBodyMatchesRegexp, h.FailIfBodyNotMatchesRegexp)); err != nil {
 		return nil, err
 	}
-	if h.json, err = compileJSON(h.JSON); err != nil {
+	if h.json, err = compileJSON("spec.http.json", h.JSON); err != nil {
 		return nil, err
 	}
 	// Marshal can't fail, because the assertions have only strings and booleans.

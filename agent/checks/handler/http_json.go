@@ -8,9 +8,10 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-func compileJSON(assertions []check.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
+// compileJSON compiles the assertions whose field path in the manifest is at.
+func compileJSON(at string, assertions []check.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
 	for i, assertion := range assertions {
-		next, errs := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), assertion)
+		next, errs := jsonassert.Compile(fmt.Sprintf("%s[%d]", at, i), assertion)
 		// The API refuses an assertion that does not compile. But the check may have been stored
 		// when the rules were less strict.
 		if len(errs) > 0 {
@@ -42,12 +43,20 @@ func (a *attempt) withDocument(body string, use func(document any) error) error 
 	return use(document)
 }
 
-// judgeJSON applies the JSON assertions.
-func (h *httpProbe) judgeJSON(a *attempt, document any) error {
-	for i := 0; i < len(h.json) && a.mayJudge(); i++ {
-		if violation, seen := h.json[i].Judge(document, jsonassert.Budget{Remains: a.mayJudge, Match: a.match}); violation != "" {
-			return failure(check.ReasonContent, "%s%s", violation, a.evidence(seen))
+// errUndecided means that no assertion has failed, but one needs data that muster has not read.
+var errUndecided = errors.New("an assertion is undecided")
+
+// judgeJSON applies JSON assertions. It returns errUndecided only for a document with a
+// jsonassert.Partial.
+func (a *attempt) judgeJSON(assertions []*jsonassert.Assertion, document any) (err error) {
+	for i := 0; i < len(assertions) && a.mayJudge(); i++ {
+		judgment := assertions[i].Judge(document, jsonassert.Budget{Remains: a.mayJudge, Match: a.match})
+		if judgment.Violation != "" {
+			return failure(check.ReasonContent, "%s%s", judgment.Violation, a.evidence(judgment.Seen))
+		}
+		if judgment.Undecided {
+			err = errUndecided
 		}
 	}
-	return nil
+	return err
 }
