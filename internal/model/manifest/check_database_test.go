@@ -74,9 +74,7 @@ func TestDatabaseChecksAreValidated(t *testing.T) {
 		}
 		got := ""
 		for _, e := range objects[0].Errors {
-			if !e.Warning {
-				got += e.Path
-			}
+			got += e.Path
 		}
 		if got != tc.want || strings.Contains(fmt.Sprint(objects[0].Errors), "hunter2") {
 			t.Errorf("%s: got %v, want the field %q", tc.fields, objects[0].Errors, tc.want)
@@ -112,9 +110,9 @@ func TestExposedPasswordsAndUnjudgedResultsGetAWarning(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, errs := validation.SplitWarnings(objects[0].Errors)
+		got, errs := validation.SplitWarnings(CheckForm.Check(objects[0].Value, AnyHost))
 		if len(errs) > 0 || len(got) != min(1, len(tc.want)) || !strings.Contains(fmt.Sprint(got), tc.want) {
-			t.Errorf("%s: got %v, want %q", tc.fields, objects[0].Errors, tc.want)
+			t.Errorf("%s: got %q and %v, want %q", tc.fields, got, errs, tc.want)
 		}
 	}
 }
