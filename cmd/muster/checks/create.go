@@ -121,7 +121,7 @@ with a token, unless that exists. Its last line has the path that the job must r
 	f.StringVar(&r.guide.RunbookURL, "runbook-url", "", "`URL` of the instructions for an outage, which the messages of its alerts link to")
 	f.Int32SliceVar(&r.statusCodes, "status", nil, "HTTP status `codes` that pass, such as 200,401; a 3xx code turns off redirects")
 	f.StringArrayVar(&r.keywords, "keyword", nil, "`text` that the body of the HTTP response must contain (may be repeated)")
-	f.BoolVar(&r.insecure, "insecure-skip-verify", false, "accept any certificate, such as a self-signed one")
+	f.BoolVar(&r.insecure, "insecure-skip-verify", false, "accept any certificate, such as a self-signed one; a database then needs TLS")
 	f.BoolVar(&r.try, "try", false, "only make one attempt from each node that would probe; exit with 1 if one fails or none passes")
 	cli.DryRunFlag(f, &r.dryRun, dryRunUsage)
 	o.OutputFlag(cmd, "json", "yaml")
@@ -199,6 +199,10 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 	maps.DeleteFunc(r.check.Annotations, func(_, value string) bool { return value == "" })
 	if r.insecure {
 		s.Probe.TLS = &check.TLS{InsecureSkipVerify: true}
+		// The URL of a database can't ask for TLS, so the flag does.
+		if r.check.Handler() == check.HandlerDatabase {
+			s.Probe.Database = &check.Database{TLS: true}
+		}
 	}
 	return nil
 }

@@ -201,6 +201,7 @@ func TestProbeRunTriesTheAssertionsOfACheck(t *testing.T) {
 		s.shows("probe run -f "+file, want)
 	}
 	s.shows("create check shop --dry-run --status 301 -o yaml "+url, `followRedirects: false`)
+	s.shows("create check db --dry-run --insecure-skip-verify -o yaml mysql://u@db", `(?s)tls: true.*insecureSkipVerify: true`)
 	s.shows("create check shop --dry-run --timeout 0 "+url, `(?s)--timeout must not be 0.*exit 2`)
 	s.shows("create check shop --dry-run --label a/b/c=d "+url, `(?s)^--label: .*exit 1`)
 	s.shows("create check shop --dry-run --status 200 tcp://db:5432", `(?s)^--status or --keyword: .*exit 1`)
