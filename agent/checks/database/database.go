@@ -3,14 +3,12 @@
 // The caller opens the only connection, sets its deadline and makes the TLS handshake. So no driver
 // resolves a name, dials, or reads a file or an environment variable. Drivers trust the sizes that
 // a server announces, so stream.go and each protocol's file test these sizes before a driver sees
-// them. codes.go explains the errors of servers.
+// them. codes.go explains the errors of servers, and result.go converts their results.
 package database
 
 import (
 	"errors"
-	"fmt"
 	"io"
-	"strconv"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
@@ -19,7 +17,7 @@ import (
 // Conn is an open connection to a server. The caller closes it.
 type Conn interface {
 	io.ReadWriter
-	// StartTLS makes a handshake and verifies the certificate. Later reads and writes use TLS.
+	// StartTLS makes a handshake and judges the certificate. Later reads and writes use TLS.
 	StartTLS() error
 }
 
@@ -30,6 +28,8 @@ type Request struct {
 	User, Password, Database string
 	// Query is one SQL statement, or one command of Redis. If it is empty, Run uses a default.
 	Query string
+	// AllRows is true if the caller needs more than the first row of an SQL result.
+	AllRows bool
 	// TLS is true if the login must wait for a successful call of Conn.StartTLS.
 	TLS bool
 	// Timeout is the time after which an SQL server cancels Query. Without it, slow
@@ -37,39 +37,12 @@ type Request struct {
 	Timeout time.Duration
 }
 
-// Value is the first column of the first row, or the first item of a reply.
-type Value struct {
-	// Exists is false for NULL, and for a result without rows.
-	Exists bool
-	Text   string
-	// isBool is true for a boolean of PostgreSQL, whose text is "t" or "f".
-	isBool bool
-}
-
-// scalar converts a value from a driver.
-func scalar(value any) Value {
-	switch value := value.(type) {
-	case nil:
-		return Value{}
-	case []byte:
-		return Value{Exists: true, Text: string(value)}
-	case float32:
-		return Value{Exists: true, Text: strconv.FormatFloat(float64(value), 'f', -1, 32)}
-	case float64:
-		return Value{Exists: true, Text: strconv.FormatFloat(value, 'f', -1, 64)}
+// rowLimit returns the number of rows to request from an SQL server.
+func (r Request) rowLimit() uint32 {
+	if r.AllRows {
+		return maxRows + 1
 	}
-	return Value{Exists: true, Text: fmt.Sprint(value)}
-}
-
-var boolTexts = map[string]string{"true": "t", "false": "f"}
-
-// Equals reports whether the value exists and has the text. A boolean of PostgreSQL also equals
-// "true" or "false".
-func (v Value) Equals(text string) bool {
-	if short, isWord := boolTexts[text]; isWord && v.isBool {
-		text = short
-	}
-	return v.Exists && v.Text == text
+	return 1
 }
 
 // ErrNoTLS means that the request requires TLS, and the server does not offer it.
@@ -103,7 +76,7 @@ type session interface {
 	guard() error
 	// query runs the user's query after guard has succeeded. An empty text means the default query,
 	// which needs no guard.
-	query(text string) (Value, error)
+	query(text string) (Table, error)
 	// logOut ends a session whose login has succeeded, so that the server logs no lost connection.
 	logOut()
 }
@@ -112,7 +85,7 @@ type session interface {
 type Result struct {
 	// LoggedIn is true if the login has succeeded. An error of Run then belongs to the query.
 	LoggedIn bool
-	First    Value
+	Table    Table
 }
 
 // Run logs in, runs the query and logs out. It reads at most 64 KiB. An error is a *ServerError, a
@@ -134,12 +107,12 @@ func Run(conn Conn, request Request) (Result, error) {
 	}
 	s.loggedIn = true
 	defer client.logOut()
-	first, err := runQuery(client, request.Query)
-	return Result{LoggedIn: true, First: first}, s.cause(err)
+	table, err := runQuery(client, request.Query)
+	return Result{LoggedIn: true, Table: table}, s.cause(err)
 }
 
 // runQuery runs the user's query with its guard, or the default query if text is empty.
-func runQuery(client session, text string) (none Value, _ error) {
+func runQuery(client session, text string) (none Table, _ error) {
 	if text == "" {
 		result, err := client.query("")
 		if isUnknownCommand(err) {

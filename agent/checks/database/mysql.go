@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 
 	"github.com/go-sql-driver/mysql"
 )
@@ -98,8 +99,8 @@ func (m *mysqlSession) connect(request Request, greeting []byte) (mysqlConn, err
 func (m *mysqlSession) guard() error {
 	// The two servers have different names for the timeout. Only MariaDB runs the first comment,
 	// and only MySQL runs the second.
-	limits := fmt.Sprintf("SET sql_select_limit = 1 /*M!100101 , max_statement_time = %.3f */ /*!50708 , max_execution_time = %d */",
-		m.request.Timeout.Seconds(), m.request.Timeout.Milliseconds())
+	limits := fmt.Sprintf("SET sql_select_limit = %d /*M!100101 , max_statement_time = %.3f */ /*!50708 , max_execution_time = %d */",
+		m.request.rowLimit(), m.request.Timeout.Seconds(), m.request.Timeout.Milliseconds())
 	// A statement such as DROP TABLE first commits the open transaction. So the whole session must
 	// be read-only, and not just one transaction.
 	for _, statement := range []string{limits, "SET SESSION TRANSACTION READ ONLY", "START TRANSACTION"} {
@@ -110,25 +111,46 @@ func (m *mysqlSession) guard() error {
 	return nil
 }
 
-func (m *mysqlSession) query(text string) (Value, error) {
-	first, err := m.runStatement(cmp.Or(text, defaultStatement))
-	return first, convertMySQLError(err)
+func (m *mysqlSession) query(text string) (Table, error) {
+	rows, err := m.driver.QueryContext(context.Background(), cmp.Or(text, defaultStatement), nil)
+	if err != nil {
+		return Table{}, convertMySQLError(err)
+	}
+	table, err := readMySQLRows(rows)
+	if errors.Is(m.wire.stream.err, errTooLarge) {
+		table.incomplete = true
+		return table, nil
+	}
+	return table, convertMySQLError(err)
 }
 
-func (m *mysqlSession) runStatement(statement string) (Value, error) {
-	rows, err := m.driver.QueryContext(context.Background(), statement, nil)
-	if err != nil {
-		return Value{}, err
+// mysqlFormats has the types that are not text, by the driver's names.
+var mysqlFormats = map[string]format{
+	"TINYINT": formatJSON, "SMALLINT": formatJSON, "MEDIUMINT": formatJSON, "INT": formatJSON, "BIGINT": formatJSON, "YEAR": formatJSON,
+	"DECIMAL": formatJSON, "FLOAT": formatJSON, "DOUBLE": formatJSON, "JSON": formatJSON, "BIT": formatBits,
+}
+
+// readMySQLRows reads a result to its end. After an error, the table has the rows before it.
+func readMySQLRows(rows driver.Rows) (table Table, _ error) {
+	for i, name := range rows.Columns() {
+		typeName := rows.(driver.RowsColumnTypeDatabaseTypeName).ColumnTypeDatabaseTypeName(i)
+		table.columns = append(table.columns, column{name, mysqlFormats[strings.TrimPrefix(typeName, "UNSIGNED ")]})
 	}
-	row := make([]driver.Value, len(rows.Columns()))
-	if len(row) == 0 {
-		return Value{}, rows.Close()
+	fields := make([]driver.Value, len(table.columns))
+	for {
+		err := rows.Next(fields)
+		if errors.Is(err, io.EOF) {
+			return table, rows.Close()
+		}
+		if err != nil {
+			return table, err
+		}
+		row := make([]Value, len(fields))
+		for i, field := range fields {
+			row[i] = scalar(field)
+		}
+		table.add(row)
 	}
-	if err := rows.Next(row); err != nil && !errors.Is(err, io.EOF) {
-		return Value{}, err
-	}
-	first := scalar(row[0])
-	return first, rows.Close()
 }
 
 func convertMySQLError(err error) error {

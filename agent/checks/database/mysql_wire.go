@@ -50,7 +50,7 @@ type mysqlWire struct {
 	needsTLS, hasTriedTLS bool
 	// greeting is the server's first packet.
 	greeting []byte
-	// tlsErr says why the connection has no verified TLS although it needs that.
+	// tlsErr says why the login ends with the start of TLS.
 	tlsErr error
 	// sequence is the number of the next packet of the login. hidden counts the sent packets that
 	// the driver does not know about.

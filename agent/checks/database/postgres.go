@@ -1,8 +1,10 @@
 package database
 
 import (
+	"bufio"
 	"cmp"
 	"crypto/md5"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -21,8 +23,8 @@ const (
 	// maxIterations limits the work that a server may request for SCRAM, because nothing can
 	// interrupt it. PostgreSQL's default is 4,096.
 	maxIterations = 100_000
-	// boolType is the OID of PostgreSQL's type boolean.
-	boolType = 16
+	// errorType and noticeType are the first bytes of an ErrorResponse and of a NoticeResponse.
+	errorType, noticeType = 'E', 'N'
 	// noTransaction is the status of a session outside a transaction.
 	noTransaction = 'I'
 
@@ -36,12 +38,34 @@ type postgresSession struct {
 	stream   *stream
 	frontend *pgproto3.Frontend
 	request  Request
+	messages *bufio.Reader
+	// latestType is the first byte of the latest message, even if that message was too large.
+	latestType byte
 }
 
 func newPostgres(s *stream, request Request) *postgresSession {
-	frontend := pgproto3.NewFrontend(s, s)
-	frontend.SetMaxBodyLen(maxBytes)
-	return &postgresSession{stream: s, frontend: frontend, request: request}
+	p := &postgresSession{stream: s, request: request, messages: bufio.NewReader(s)}
+	p.frontend = pgproto3.NewFrontend(&driverConn{next: p.nextMessage}, s)
+	return p
+}
+
+// nextMessage returns the server's next message. Its header has the type, and then the size of all
+// bytes after the type.
+func (p *postgresSession) nextMessage() ([]byte, error) {
+	header, err := p.messages.Peek(5)
+	if err != nil {
+		return nil, err
+	}
+	p.latestType = header[0]
+	size := binary.BigEndian.Uint32(header[1:])
+	if size > maxBytes {
+		return nil, p.stream.tooLarge()
+	}
+	message := make([]byte, max(len(header), 1+int(size)))
+	if _, err := io.ReadFull(p.messages, message); err != nil {
+		return nil, err
+	}
+	return message, nil
 }
 
 func (p *postgresSession) send(messages ...pgproto3.FrontendMessage) error {
@@ -55,9 +79,6 @@ func (p *postgresSession) send(messages ...pgproto3.FrontendMessage) error {
 // as a *ServerError.
 func (p *postgresSession) receive() (pgproto3.BackendMessage, error) {
 	message, err := p.frontend.Receive()
-	if errors.As(err, new(*pgproto3.ExceededMaxBodyLenErr)) {
-		return nil, p.stream.tooLarge()
-	}
 	if response, isError := message.(*pgproto3.ErrorResponse); isError {
 		return nil, postgresError(response.Code, response.Message)
 	}
@@ -220,7 +241,7 @@ func (p *postgresSession) queue(statement string) {
 	p.frontend.Send(&pgproto3.Parse{Query: statement})
 	p.frontend.Send(&pgproto3.Bind{})
 	p.frontend.Send(&pgproto3.Describe{ObjectType: 'P'})
-	p.frontend.Send(&pgproto3.Execute{MaxRows: 1})
+	p.frontend.Send(&pgproto3.Execute{MaxRows: p.request.rowLimit()})
 }
 
 // guard begins the transaction that query ends. The whole transaction has a single Sync, so it
@@ -269,9 +290,9 @@ func await[M pgproto3.BackendMessage](p *postgresSession) (none M, _ error) {
 	}
 }
 
-func (p *postgresSession) query(text string) (Value, error) {
+func (p *postgresSession) query(text string) (Table, error) {
 	if err := p.sendQuery(text); err != nil {
-		return Value{}, err
+		return Table{}, err
 	}
 	return p.awaitReady()
 }
@@ -286,23 +307,46 @@ func (p *postgresSession) sendQuery(text string) error {
 	return p.send(&pgproto3.Sync{})
 }
 
-// awaitReady reads messages until the server is ready for a query. It returns the first value of
-// the row among them, if there is one.
-func (p *postgresSession) awaitReady() (first Value, _ error) {
+// postgresFormats has the types that are not text, by their OIDs in pg_type.
+var postgresFormats = map[uint32]format{
+	16: formatBool,
+	20: formatJSON, 21: formatJSON, 23: formatJSON, 26: formatJSON, // int8, int2, int4, oid
+	700: formatJSON, 701: formatJSON, 1700: formatJSON, // float4, float8, numeric
+	114: formatJSON, 3802: formatJSON, // json, jsonb
+}
+
+// awaitReady reads messages until the server is ready for a query. It returns the result among
+// them, if there is one.
+func (p *postgresSession) awaitReady() (table Table, _ error) {
 	for {
 		message, err := p.receive()
+		// A long error, or many notices before an error, can reach the limit too. Neither shows
+		// that the query works.
+		isInResult := len(table.columns) > 0 && p.latestType != errorType && p.latestType != noticeType
+		if isInResult && errors.Is(err, errTooLarge) {
+			table.incomplete = true
+			return table, nil
+		}
 		if err != nil {
-			return Value{}, err
+			return Table{}, err
 		}
 		switch message := message.(type) {
 		case *pgproto3.RowDescription:
-			first.isBool = len(message.Fields) > 0 && message.Fields[0].DataTypeOID == boolType
-		case *pgproto3.DataRow:
-			if len(message.Values) > 0 && message.Values[0] != nil {
-				first.Exists, first.Text = true, string(message.Values[0])
+			table = Table{}
+			for _, field := range message.Fields {
+				table.columns = append(table.columns, column{string(field.Name), postgresFormats[field.DataTypeOID]})
 			}
+		case *pgproto3.DataRow:
+			if len(message.Values) != len(table.columns) {
+				return Table{}, errors.New("a row does not fit its columns")
+			}
+			row := make([]Value, len(message.Values))
+			for i, field := range message.Values {
+				row[i] = Value{Exists: field != nil, Text: string(field)}
+			}
+			table.add(row)
 		case *pgproto3.ReadyForQuery:
-			return first, nil
+			return table, nil
 		}
 	}
 }

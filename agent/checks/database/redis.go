@@ -124,10 +124,10 @@ func (r *redisSession) ping() error {
 // guard does nothing, because query sends only commands that read.
 func (*redisSession) guard() error { return nil }
 
-func (r *redisSession) query(text string) (Value, error) {
+func (r *redisSession) query(text string) (Table, error) {
 	words, err := check.RedisCommand(cmp.Or(text, defaultCommand))
 	if err != nil {
-		return Value{}, Limitation("database.query " + err.Error())
+		return Table{}, Limitation("database.query " + err.Error())
 	}
 	reply, err := r.do(words...)
 	// In a healthy Redis Cluster, all nodes but one redirect a command to the owner of its key.
@@ -138,7 +138,7 @@ func (r *redisSession) query(text string) (Value, error) {
 	case isRedirect:
 		err = Limitation(err.Error())
 	}
-	return firstItem(reply), err
+	return Table{columns: []column{{}}, rows: [][]Value{{firstItem(reply)}}}, err
 }
 
 func firstItem(reply any) Value {

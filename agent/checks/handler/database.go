@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/agent/checks/database"
+	"github.com/musterhq/muster/internal/jsonassert"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -16,6 +17,11 @@ func compileDatabase(p *Probe) (runFunc, error) {
 	if err != nil {
 		return nil, fmt.Errorf("database.password: %w", err)
 	}
+	assertions, err := compileJSON("spec.database.json", settings.JSON)
+	if err != nil {
+		return nil, err
+	}
+	hasAssertion := settings.Equals != nil || len(assertions) > 0
 	return func(a *attempt) error {
 		c, err := a.dial(a.target.Host, a.target.Port)
 		if err != nil {
@@ -27,13 +33,15 @@ func compileDatabase(p *Probe) (runFunc, error) {
 		a.finishesHandshakes = url.Scheme == check.SchemeMySQL
 		result, err := database.Run(databaseConn{c, a}, database.Request{
 			Scheme: url.Scheme, User: url.User.Username(), Password: password, Database: check.DatabaseName(url),
-			Query: settings.Query, TLS: settings.TLS, Timeout: a.spec.Timeout,
+			Query: settings.Query, AllRows: len(assertions) > 0, TLS: settings.TLS, Timeout: a.spec.Timeout,
 		})
 		a.lap(&a.result.Phases.Processing)
 		switch {
 		case err == nil:
-			return a.judgeValue(result.First, settings.Equals)
-		case errors.Is(err, database.ErrNoDefaultQuery) && settings.Equals == nil:
+			return a.judgeTable(result.Table, settings.Equals, assertions)
+		case errors.Is(err, errCertificateOnly):
+			return err
+		case errors.Is(err, database.ErrNoDefaultQuery) && !hasAssertion:
 			a.passed = err.Error()
 			return nil
 		case result.LoggedIn:
@@ -72,20 +80,42 @@ func (c databaseConn) StartTLS() error {
 	return a.handshake(c.conn, a.target.Host, true)
 }
 
-// judgeValue compares the first value of a result with the wanted text. If want is nil, any result
-// passes.
-func (a *attempt) judgeValue(first database.Value, want *string) error {
-	switch {
-	case want == nil:
-		a.passed = "the query succeeds"
-	case first.Equals(*want):
-		a.passed = fmt.Sprintf("the first value is %.100q", *want)
-	case !first.Exists:
-		return failure(check.ReasonContent, "the result is empty or null, want %.100q", *want)
-	default:
-		return failure(check.ReasonContent, "the first value is not %.100q%s", *want, a.evidence(fmt.Sprintf("it is %.200q", first.Text)))
+// judgeTable applies database.equals and database.json. Without them, any result passes.
+func (a *attempt) judgeTable(table database.Table, equals *string, assertions []*jsonassert.Assertion) error {
+	a.stopClock()
+	a.passed = "the query succeeds"
+	if equals != nil {
+		if err := a.judgeFirstValue(table, *equals); err != nil {
+			return err
+		}
+		a.passed = fmt.Sprintf("the first value is %.100q", *equals)
 	}
-	return nil
+	if len(assertions) == 0 {
+		return nil
+	}
+	document, err := table.Document()
+	if err != nil {
+		return a.explainDatabase("query", err)
+	}
+	a.passed = "the result satisfies all assertions"
+	err = a.judgeJSON(assertions, document)
+	if errors.Is(err, errUndecided) {
+		return a.explainDatabase("query", database.ErrIncomplete)
+	}
+	return err
+}
+
+func (a *attempt) judgeFirstValue(table database.Table, want string) error {
+	first, err := table.First()
+	switch {
+	case err != nil:
+		return a.explainDatabase("query", err)
+	case first.Equals(want):
+		return nil
+	case !first.Exists:
+		return failure(check.ReasonContent, "the result is empty or null, want %.100q", want)
+	}
+	return failure(check.ReasonContent, "the first value is not %.100q%s", want, a.evidence(fmt.Sprintf("it is %.200q", first.Text)))
 }
 
 // explainDatabase turns an error of database.Run into a problem. phase begins the message.

@@ -103,7 +103,7 @@ func TestEndlessResponsesOfDatabasesAreLimited(t *testing.T) {
 		mysqlResults += mysqlPacket(byte(sequence+1), "\x00\x00\x00\x0a\x00\x00\x00")
 	}
 	for scheme, server := range map[string]func(net.Conn){
-		"postgres": repeats(postgresLogin, postgresMessages(&pgproto3.DataRow{Values: [][]byte{{'1'}}})),
+		"postgres": repeats(postgresLogin+postgresColumn("a"), postgresMessages(&pgproto3.NoticeResponse{})),
 		"mysql":    repeats(mysqlLogin, mysqlResults),
 		"redis":    says(redisLogin + "+" + strings.Repeat("x", 100<<10)),
 	} {
@@ -147,6 +147,26 @@ func TestDatabaseGetsNoPasswordInClearTextWithoutTLS(t *testing.T) {
 		c.want(t, "errored: login: the server asks for the password in clear text…")
 		if got := <-received; strings.Contains(got, markedPassword) {
 			t.Errorf("%s: the server got %q", scheme, got)
+		}
+	}
+}
+
+// A server can name its login method in the greeting, or switch to it later.
+func TestNoLoginMethodOfMySQLSendsClearTextWithoutTLS(t *testing.T) {
+	t.Parallel()
+	const fullLogin, refusal = "\x01\x04", "\xff\x15\x04"
+	for _, method := range []string{"mysql_clear_password", "dialog", "sha256_password", "caching_sha2_password"} {
+		greeting := mysqlPacket(0, strings.Replace(mysqlGreeting[4:], "mysql_native_password", method, 1))
+		change := mysqlPacket(2, "\xfe"+method+"\x0012345678901234567890\x00")
+		for _, script := range []string{
+			greeting + mysqlPacket(2, fullLogin) + mysqlPacket(4, refusal),
+			mysqlGreeting + change + mysqlPacket(4, fullLogin) + mysqlPacket(6, refusal),
+		} {
+			c, received := recorded(t, "mysql", script)
+			c.run()
+			if got := <-received; strings.Contains(got, markedPassword) {
+				t.Errorf("%s: the server got %q", method, got)
+			}
 		}
 	}
 }
@@ -220,7 +240,7 @@ func TestDatabaseIgnoresEnvironmentAndFiles(t *testing.T) {
 func TestDatabaseWithPasswordShowsNoTextOfServer(t *testing.T) {
 	t.Parallel()
 	const unknown = "Status: query: the server reports an error"
-	row := postgresMessages(&pgproto3.DataRow{Values: [][]byte{[]byte(markedPassword)}})
+	row := postgresColumn("a") + postgresMessages(&pgproto3.DataRow{Values: [][]byte{[]byte(markedPassword)}})
 	for _, tc := range []struct{ scheme, script, want string }{
 		{"postgres", postgresLogin + postgresMessages(&pgproto3.ErrorResponse{Code: markedPassword, Message: markedPassword}), unknown},
 		{"postgres", postgresLogin + row + postgresLogin, `Content: the first value is not "1"`},

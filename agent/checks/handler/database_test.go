@@ -127,6 +127,12 @@ func wantVerifiedTLS(t *testing.T, c testCheck) {
 	}
 	wrongName := c.replacing("127.0.0.1", "wrong.test")
 	wrongName.want(t, "Certificate: the name does not match")
+	wrongName.TLS = &check.TLS{InsecureSkipVerify: true}
+	wrongName.want(t, queryPasses)
+	wrongName.TLS = &check.TLS{CertificateOnly: true}
+	wrongName.want(t, "Certificate: the name does not match")
+	wrongName.TLS = &check.TLS{CertificateOnly: true, ServerName: "site.test"}
+	wrongName.want(t, "ok: the certificate is accepted")
 	wrongName.TLS = &check.TLS{ServerName: "site.test"}
 	wrongName.want(t, queryPasses)
 	c.CertificateWarningDays = new(int32(100))
@@ -150,7 +156,7 @@ func wantSQL(t *testing.T, c testCheck) {
 	c.querying("SELECT id FROM orders WHERE id = 0", "0").want(t, "Content: the result is empty or null…")
 	c.querying("SELECT 1 FROM information_schema.columns a, information_schema.character_sets b, information_schema.schemata c", "1").
 		want(t, "ok: …")
-	c.querying("SELECT repeat('x', 40000), repeat('x', 40000)").want(t, "errored: query: muster reads only the first 64 KiB…")
+	wantDocuments(t, c)
 	c.querying("SELECT * FROM missing").wantQueryError(t, "Status: query: a table does not exist (…)")
 	for _, mistake := range []string{"SELECT id FROM orders a, orders b", "SELECT $1", "SELECT *"} {
 		c.querying(mistake).wantQueryError(t, "Status: query: …")
@@ -195,6 +201,10 @@ func TestPostgresLoginsAndQueries(t *testing.T) {
 	wantCancellation(t, s, c.querying("SELECT pg_sleep(100)"), "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
 	c.querying("SELECT pg_is_in_recovery()", "false").want(t, "ok: …")
 	c.querying("SELECT pg_is_in_recovery()", "f").want(t, "ok: …")
+	wantValues(t, c, map[string]string{
+		"1 > 2": "false", "'NaN'::float": `"NaN"`, "1e20::float": "1e+20", `'\xff00'::bytea`: `"\\xff00"`, `'{"a": [1]}'::jsonb`: `{"a":[1]}`,
+	})
+	c.querying("SELECT repeat('x', 70000 + id)::int FROM orders").want(t, tooLarge)
 	c.querying("SELECT 'f'", "false").want(t, "Content: …")
 	c.querying("WITH d AS (DELETE FROM orders RETURNING id) SELECT * FROM d").want(t, "Status: … (25006)")
 
@@ -212,6 +222,7 @@ func TestPostgresLoginsAndQueries(t *testing.T) {
 	certified.want(t, "Login: login: … (28000): connection requires a valid client certificate")
 	// Only a check without a password or a Secret shows the server's text.
 	trusted.querying("SELECT 'seen'", "other").want(t, `Content: the first value is not "other": it is "seen"`)
+	trusted.querying("SELECT 'seen' AS a").asserting(valueIs(".rows[0].a", "b")).want(t, `Content: .rows[0].a is not "b": it is seen`)
 	trusted.querying("SELECT 'seen'::int").want(t, `Status: query: the server reports an error (22P02): invalid input … "seen"`)
 	c.querying("SELECT 'seen'::int").want(t, "Status: query: the server reports an error (22P02)")
 }
@@ -326,6 +337,9 @@ func wantMySQL(t *testing.T, s *databasetest.Server) {
 	wantVerifiedTLS(t, c)
 	wantCancellation(t, s, c.querying("SELECT benchmark(1e11, sleep(0.01)) FROM orders"),
 		"SELECT count(*) FROM information_schema.processlist WHERE info LIKE 'SELECT benchmark%'")
+	wantValues(t, c, map[string]string{"1 > 2": "0", "1e7": "10000000", "x'ff00'": `"\\xff00"`})
+	s.Admin("CREATE TABLE shop.flags (a bit(9)); INSERT INTO shop.flags VALUES (257)")
+	c.querying("SELECT a FROM flags").asserting(valueIs(".rows[0].a", "257")).want(t, resultHolds)
 	c.querying("SELECT 1e7", "10000000").want(t, "ok: …")
 	s.Admin("CREATE DEFINER = gone VIEW shop.orphan AS SELECT id FROM shop.orders")
 	for _, mistake := range []string{
@@ -367,6 +381,15 @@ func TestMySQLLoginsAndQueries(t *testing.T) {
 		c.want(t, queryPasses)
 	}
 	wantMySQL(t, s)
+
+	// The certificate that MySQL generates for itself names no host.
+	s.Stop()
+	s.Start("--require-secure-transport", "--ssl-cert=server-cert.pem", "--ssl-key=server-key.pem")
+	s.AwaitLog("ready for connections")
+	c = c.requiringTLS()
+	c.want(t, "Certificate: …")
+	c.TLS = &check.TLS{InsecureSkipVerify: true}
+	c.want(t, queryPasses)
 }
 
 // MariaDB 10.11 counts a TLS handshake that the client aborts toward max_connect_errors, and also a
@@ -399,9 +422,11 @@ func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 	s.AwaitLog("ready for connections")
 	wantNoLockout(c.requiringTLS(), "Certificate: the name does not match")
 	wantNoLockout(c.requiringTLS().replacing("/shop", ""), "Certificate: the name does not match")
+	anonymous := testCheck{target: c.target, Probe: check.Probe{Database: &check.Database{TLS: true}}}
+	wantNoLockout(anonymous.withTLS(check.TLS{CertificateOnly: true}), "Certificate: the name does not match…")
+	wantNoLockout(anonymous.withTLS(check.TLS{CertificateOnly: true, ServerName: "site.test"}), "ok: the certificate is accepted")
 	expired := testCA.issue("client", -day, "client.test")
-	withExpired := testCheck{target: c.target, Probe: check.Probe{Database: &check.Database{TLS: true}}}.
-		withTLS(check.TLS{ServerName: "site.test"}, "tls.crt", expired.certPEM(), "tls.key", expired.keyPEM())
+	withExpired := anonymous.withTLS(check.TLS{ServerName: "site.test"}, "tls.crt", expired.certPEM(), "tls.key", expired.keyPEM())
 	wantNoLockout(withExpired, "errored: a certificate in tls.crt of the Secret tls expired on …")
 	if log := s.Log(); strings.Contains(log, "'monitor'") || !strings.Contains(log, "muster-tls-failed") {
 		t.Errorf("a server without a valid certificate must see only the placeholder:\n%s", log)

@@ -193,6 +193,7 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 		cfg.GetClientCertificate = a.clientCertificate
 	}
 	sawCertificate := false
+	var serverErr error
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		sawCertificate = true
 		// With TLS 1.3, the client's next write ends the handshake. It can share a packet with the
@@ -204,7 +205,8 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 		// the more important error.
 		certificateErr := a.verify(&s, cfg.ServerName, own)
 		secondTryErr := a.judgeSecondTry(&s)
-		return a.reject(cmp.Or(certificateErr, secondTryErr))
+		serverErr = cmp.Or(certificateErr, secondTryErr)
+		return a.reject(serverErr)
 	}
 	client := tls.Client(c.forTLS(), cfg)
 	err := client.Handshake()
@@ -216,8 +218,9 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	}
 	err = cmp.Or(a.rejection, err)
 	// crypto/tls handles a request for a client certificate only after it has verified the server's
-	// certificate and signature.
-	isVerified := err == nil || a.clientRequested
+	// signature. With finishesHandshakes, it also gets that far after an invalid certificate.
+	hasValidSignature := err == nil || a.clientRequested
+	isVerified := hasValidSignature && serverErr == nil
 	switch {
 	case isVerified && a.tls.CertificateOnly:
 		return errCertificateOnly
