@@ -298,7 +298,7 @@ func Twemproxy(t *testing.T, backend *Server) *Server {
 	s.WriteFile("pools.yml", fmt.Sprintf("pool:\n  listen: %s\n  redis: true\n  redis_auth: %q\n  servers:\n  - %s:1\n",
 		s.Address, Password, backend.Address))
 	// The statistics can't be turned off, so they get the same port on another address.
-	s.server = []string{"nutcracker", "--conf-file=pools.yml", "--stats-addr=127.0.0.2", "--stats-port=" + s.Port}
+	s.server = []string{"nutcracker", "--conf-file=pools.yml", "--output=nutcracker.log", "--stats-addr=127.0.0.2", "--stats-port=" + s.Port}
 	s.Start()
 	// twemproxy logs nothing when it begins to listen.
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
