@@ -137,6 +137,9 @@ func (r *redisSession) query(text string) (Table, error) {
 		err = ErrNoDefaultQuery
 	case isRedirect:
 		err = Limitation(err.Error())
+	case hasCode(err, "NOAUTH") && r.request.Password != "":
+		// The login has succeeded, so the check's credentials are right.
+		err = &ServerError{Code: "NOAUTH", Meaning: "the backend refuses the proxy's login"}
 	}
 	return Table{columns: []column{{}}, rows: [][]Value{{firstItem(reply)}}}, err
 }

@@ -557,4 +557,6 @@ func TestTwemproxyWithoutBackendIsDown(t *testing.T) {
 	backend.Stop()
 	c.await(t, "Status: query: the proxy can't reach its backend (ERR)")
 	c.wantOutage(t, "Status: …")
+	backend.Start("--requirepass", "other")
+	c.await(t, "Status: query: the backend refuses the proxy's login (NOAUTH)")
 }
