@@ -166,11 +166,12 @@ step_kubelet() { # as root: run generated pods under a real kubelet and under mu
 	MUSTER_KUBELET=$cache/kubelet/bin MUSTER_BIN=$PWD/bin/muster go_test -count=1 -v -timeout 1h ./test/compare
 }
 
-step_verdicts() { # as root: probe generated servers with muster, curl, dig and blackbox_exporter, and compare the verdicts
+step_verdicts() { # as root: compare the verdicts of muster with those of curl, dig, blackbox_exporter and the clients of databases
 	install_tools
 	prepare internal/tools/references.sh "$cache/references"
 	make build
 	MUSTER_REFERENCES=$cache/references/bin MUSTER_BIN=$PWD/bin/muster go_test -count=1 -v ./test/compare/checks
+	MUSTER_REFERENCES=installed go_test -count=1 -v -run ExactlyIfItsClient ./agent/checks/handler
 }
 
 step_images() { # as root: run nginx, redis, PostgreSQL, Java and Python from images
