@@ -85,7 +85,7 @@ func (j *judge) hasDrainedNode(t target, at time.Duration) bool {
 // about one of its dependencies.
 func (j *judge) told(t target, suffices alertFilter, at time.Duration) bool {
 	dependencies := j.dependencies(t.simulatedCheck)
-	isKnown := j.isOpen(t.receiver, t.url, suffices, at) || j.isTakenUnnamed(t.url, suffices, at)
+	isKnown := j.isOpen(t.receiver, t.url, suffices, at) || j.isTakenUnnamed(t, suffices, at)
 	return isKnown || slices.ContainsFunc(j.targets, func(other target) bool {
 		return slices.Contains(dependencies, other.name) && j.isOpen(t.receiver, other.url, t.isOutageAlert, at)
 	})

@@ -174,13 +174,17 @@ func (j *judge) isExcused(subject string, at time.Duration) bool {
 	})
 }
 
-// isTakenUnnamed reports whether a user has acknowledged an alert while a silence kept one of its
-// targets out of the message, and that acknowledgement still lasts. It applies to all targets of
-// the alert, so the end of the silence sends nothing.
-func (j *judge) isTakenUnnamed(url string, suffices alertFilter, at time.Duration) bool {
+// isTakenUnnamed reports whether a user has acknowledged an alert that a receiver may lack for a
+// target, and that acknowledgement still lasts. A silence may have kept the target out of the
+// message, or a dependency may have covered it for one of two receivers. The acknowledgement
+// applies to the whole alert, so the end of that silence or cover sends nothing.
+func (j *judge) isTakenUnnamed(subject target, suffices alertFilter, at time.Duration) bool {
 	return slices.ContainsFunc(j.takings, func(t taking) bool {
-		covers := slices.Contains(t.targets, url) && suffices(t.labels)
-		if at < t.at || at > t.deleted || !covers || !j.mayBeSilenced(url, t.at, t.at) {
+		isSilenced := slices.Contains(t.targets, subject.url) && j.mayBeSilenced(subject.url, t.at, t.at)
+		isNamed := slices.Contains(t.targets, subject.url) || t.labels["instance"] == subject.url
+		isCovered := isNamed && j.check(subject.name).secondReceiver != ""
+		mayLack := isSilenced || isCovered
+		if at < t.at || at > t.deleted || !mayLack || !suffices(t.labels) {
 			return false
 		}
 		isEnd := func(n notification) bool { return n.isOver() && maps.Equal(n.Labels, t.labels) }

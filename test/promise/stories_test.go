@@ -188,6 +188,13 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		"acknowledged outage": {
 			"aaa", nil, []fault{outage, during(10, 11, "web", acknowledged), leaderChange(12, takeover, 0)}, "CheckDown web1", 3,
 		},
+		"acknowledged outage that outlasts its dependency": {"aaa", func(w *world) {
+			answering(w)
+			w.check("shop").secondReceiver = "team"
+			w.check("cart").noAlert = true
+		}, []fault{
+			during(2, 8, "uplink", refuses), during(3, 20, "shop", refuses), during(6, 7, "shop", acknowledged),
+		}, "CheckDown uplink1, CheckDown uplink2", 4},
 		"silenced dependency": {
 			"aaa", nil, []fault{during(5, 25, "shop", silenced), during(6, 20, "shop", refuses)}, "ChecksUnconfirmed cart1", 2,
 		},
