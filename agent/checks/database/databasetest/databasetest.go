@@ -301,11 +301,13 @@ func Twemproxy(t *testing.T, backend *Server) *Server {
 	s.server = []string{"nutcracker", "--conf-file=pools.yml", "--output=nutcracker.log", "--stats-addr=127.0.0.2", "--stats-port=" + s.Port}
 	s.Start()
 	// twemproxy logs nothing when it begins to listen.
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	end := time.Now().Add(patience)
+	for time.Now().Before(end) {
 		if conn, err := net.Dial("tcp", s.Address); err == nil {
 			conn.Close()
 			return s
 		}
+		time.Sleep(20 * time.Millisecond)
 	}
 	t.Fatalf("twemproxy does not listen:\n%s", s.Log())
 	return nil
