@@ -112,7 +112,7 @@ func (c *cluster) stopLeader() {
 	}
 }
 
-var jsonTime = regexp.MustCompile(`(failed_at\W+)?[12]\d{3}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)`)
+var jsonTime = regexp.MustCompile(`((failed|restored)_at\W+)?[12]\d{3}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)`)
 
 // shiftStoredTimes leaves the store as if all earlier leaders had had a wrong clock.
 func (c *cluster) shiftStoredTimes(offset time.Duration) {
@@ -150,7 +150,7 @@ func (c *cluster) shiftStoredTimes(offset time.Duration) {
 			c.put(record.Key, &spec.Blob{Data: jsonTime.ReplaceAllFunc(value.Data, func(text []byte) []byte {
 				stored, err := time.Parse(time.RFC3339Nano, string(text))
 				if err != nil {
-					return text // the label failed_at is part of an alert's name
+					return text // these labels are part of an alert's name
 				}
 				return stored.Add(offset).AppendFormat(nil, time.RFC3339Nano)
 			})})
