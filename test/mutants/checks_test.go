@@ -36,6 +36,8 @@ var checkMutants = []mutant{
 	{"alerts", "coordinator/alert/rules/cover.go", `return []reach{nodeReach}, nil`, `return nil, nil`},
 	// A drain holds back only the alerts about missing votes.
 	{"cover", "coordinator/alert/rules/target.go", `case c.isDrained(target):`, `case rule == unknownRule && c.isDrained(target):`},
+	// A dependency does not cover a target that is Down.
+	{"cover", "coordinator/alert/rules/cover.go", `case rule.isOutage() &&`, `case rule.name == ChecksUnconfirmed &&`},
 	// A target gets no time to recover after its dependency.
 	{"cover", "coordinator/alert/rules/cover.go", `dependency.Recovered.Add(catchUp)`, `dependency.Recovered`},
 	// The pairs of a suspect node lose their only vote.

@@ -41,8 +41,6 @@ var promiseMutants = []mutant{
 	{"promise", "coordinator/alert/rules/cover.go", `severityRank(cause.severity) >= severityRank(own.severity)`, `true`},
 	// An alert covers another for receivers that it does not reach.
 	{"promise", "coordinator/alert/rules/cover.go", ` && containsAll(e.Route(cause.receivers), e.Route([]string{name}))`, ``},
-	// A dependency does not cover a target that is Down.
-	{"promise", "coordinator/alert/rules/cover.go", `case rule.isOutage() &&`, `case rule.name == ChecksUnconfirmed &&`},
 	// A dependency takes an answered failure out of the report.
 	{"promise", "coordinator/checks/verdict/decide.go", `!target.has((*voteState).failsWithAnswer)`, `true`},
 	// A silence stops no message.
