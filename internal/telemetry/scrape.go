@@ -47,6 +47,11 @@ func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 		}
 		encoder := expfmt.NewEncoder(out, format)
 		for _, family := range families {
+			// OpenMetrics names a counter's family without "_total". The Go collector also has a
+			// gauge of that name, and a strict parser refuses the second family.
+			if openMetrics && family.GetName() == "go_memstats_alloc_bytes_total" {
+				continue
+			}
 			_ = encoder.Encode(family)
 		}
 		if openMetrics {

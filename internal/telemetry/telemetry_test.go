@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/telemetry/collectortest"
 )
 
 var quiet = slog.New(slog.DiscardHandler)
@@ -77,6 +78,21 @@ func TestGloballyRegisteredMetricsAreNotServed(t *testing.T) {
 		if err := m.Shutdown(t.Context()); err != nil {
 			t.Error(err)
 		}
+	}
+}
+
+// client_golang 1.25.0 has the gauge go_memstats_alloc_bytes, and a counter of the same family.
+func TestOpenMetricsParsesWithTheStrictDecoder(t *testing.T) {
+	m, err := NewMetrics("agent", "n1", "1.2.3", quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil)
+	request.Header.Set("Accept", collectortest.OpenMetrics)
+	w := &response{header: http.Header{}}
+	m.Handler().ServeHTTP(w, request)
+	if err := collectortest.Decode(w.header, strings.NewReader(w.body.String())); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -36,6 +36,7 @@ func (c *Cluster) requireTableOfExporters(collector *collectortest.Collector, co
 	})
 	paths := map[string]string{}
 	for _, scraped := range [][2]string{{coordinator, "/metrics"}, {agent, "/metrics"}, {coordinator, "/metrics/checks"}} {
+		c.scrapePath(scraped[0], scraped[1], collectortest.OpenMetrics)
 		for _, m := range sampleName.FindAllStringSubmatch(c.scrapePath(scraped[0], scraped[1]), -1) {
 			paths[m[1]] = scraped[1]
 		}

@@ -29,11 +29,15 @@ func (c *Cluster) scrape(name string) string {
 	return c.scrapePath(name, "/metrics")
 }
 
-func (c *Cluster) scrapePath(name, path string) string {
+// scrapePath returns the body of a path. With values for the header Accept, the metrics must parse.
+func (c *Cluster) scrapePath(name, path string, accept ...string) string {
 	c.t.Helper()
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // on loopback
 	defer transport.CloseIdleConnections()
-	resp, err := (&http.Client{Transport: transport, Timeout: 5 * time.Second}).Get("https://" + c.Address(name, "http") + path)
+	req, err := http.NewRequest(http.MethodGet, "https://"+c.Address(name, "http")+path, nil)
+	c.noError(err)
+	req.Header["Accept"] = accept
+	resp, err := (&http.Client{Transport: transport, Timeout: 5 * time.Second}).Do(req)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -41,6 +45,9 @@ func (c *Cluster) scrapePath(name, path string) string {
 	b, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != http.StatusOK {
 		c.t.Fatalf("metrics of %s: %v %s", name, err, resp.Status)
+	}
+	if len(accept) > 0 {
+		c.noError(collectortest.Decode(resp.Header, strings.NewReader(string(b))))
 	}
 	return string(b)
 }

@@ -1,12 +1,34 @@
 package collectortest
 
 import (
+	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
 )
+
+// OpenMetrics is the header Accept of a scraper that wants that format.
+const OpenMetrics = "application/openmetrics-text;version=1.0.0"
+
+// Decode reads all metrics of a response with Prometheus' strict decoder for its Content-Type.
+func Decode(header http.Header, body io.Reader) error {
+	decoder := expfmt.SampleDecoder{Dec: expfmt.NewDecoder(body, expfmt.Format(header.Get("Content-Type"))), Opts: &expfmt.DecodeOptions{}}
+	for {
+		err := decoder.Decode(new(model.Vector))
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
 
 // BenchmarkScrape measures a scrape of h. It reports the CPU time of a gzip-compressed scrape,
 // including garbage collection. It also reports the uncompressed size of the response. It fails if
@@ -15,7 +37,7 @@ func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxByte
 	scrape := func(encoding string) int {
 		w := httptest.NewRecorder()
 		r := httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/metrics", nil)
-		r.Header.Set("Accept", "application/openmetrics-text;version=1.0.0")
+		r.Header.Set("Accept", OpenMetrics)
 		r.Header.Set("Accept-Encoding", encoding)
 		h.ServeHTTP(w, r)
 		if w.Code != http.StatusOK {
