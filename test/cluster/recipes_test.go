@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/musterhq/muster/agent/checks/database/databasetest"
@@ -65,7 +66,16 @@ func TestEachRecipeGivesACheckThatIsUp(t *testing.T) {
 	if !s.installed("test -x /usr/lib/nagios/plugins/check_disk") {
 		t.Skip("the monitoring plugins are not installed")
 	}
-	shop := httptest.NewServer(recipeShop())
+	site := recipeShop()
+	var backendIsDown atomic.Bool
+	shop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isLogin := strings.HasSuffix(r.URL.Path, "/login") || r.URL.Path == "/token"
+		if backendIsDown.Load() && !isLogin {
+			w.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		site.ServeHTTP(w, r)
+	}))
 	defer shop.Close()
 	s.run("install /dev/stdin systemctl <<'EOF'\n" + fakeSystemctl + "EOF")
 	processName, process := startNamedProcess(t, s.dir)
@@ -85,6 +95,7 @@ func TestEachRecipeGivesACheckThatIsUp(t *testing.T) {
 		"s3cret", databasetest.Password,
 		// The disk of this machine may be nearly full.
 		"-w, 20%, -c, 10%", "-w, 0.2%, -c, 0.1%",
+		"-W, 20%, -K, 10%", "-W, 0.2%, -K, 0.1%",
 	)
 	var disk string
 	for _, e := range readExamples(t, "docs/guides/recipes.md", s.port) {
@@ -106,6 +117,20 @@ func TestEachRecipeGivesACheckThatIsUp(t *testing.T) {
 	const want = "admin=Up api=Up disk=Up exporter=Up home=Up invoices=Up orders=Up port=Up postgres=Up process=Up profile=Up " +
 		"redis=Up reports=Up unit=Up"
 	s.eventually(want, func() bool { return verdicts() == want })
+
+	wantFailures := func(cause string, checks ...string) {
+		for _, name := range checks {
+			s.eventually(name+" fails with "+cause, func() bool {
+				attempts := s.run("muster probe now check/" + name + " 2>&1 || true")
+				return strings.Contains(attempts, " failure ") && strings.Contains(attempts, cause)
+			})
+		}
+	}
+	t.Log("only the shop's logins still work, and then the shop stops")
+	backendIsDown.Store(true)
+	wantFailures("502", "admin", "api", "home", "invoices", "orders", "profile", "reports")
+	shop.Close()
+	wantFailures("refused", "exporter", "invoices", "orders")
 
 	t.Log("the unit, the process and the container stop, and every disk counts as full")
 	s.run("touch systemctl.stopped")

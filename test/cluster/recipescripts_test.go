@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -101,10 +102,15 @@ func TestScriptsOfRecipesTakeOnlyANameOrAPortAndPrintOnlyAState(t *testing.T) {
 	s.eventually("the process runs", func() bool { return run("process", name) == "0 running" })
 	want("1 stopped", "process", name[:8])
 	want("1 stopped", "process", name[:8]+"."+name[9:])
+	if err := process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	s.eventually("a frozen process counts as stopped", func() bool { return run("process", name) == "1 stopped" })
 	if err := process.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	s.eventually("a zombie counts as stopped", func() bool { return run("process", name) == "1 stopped" })
+	s.eventually("it is a zombie", func() bool { return s.run(fmt.Sprint("ps -o state= -p ", process.Pid)) == "Z" })
+	want("1 stopped", "process", name)
 
 	for _, port := range []string{"0", "022", "65536", "ssh", "127.0.0.1:22"} {
 		want("2 invalid", "port", port)
@@ -116,4 +122,32 @@ func TestScriptsOfRecipesTakeOnlyANameOrAPortAndPrintOnlyAState(t *testing.T) {
 	// refused.
 	proxy := serveLocalPort(t, func(net.Conn) {})
 	s.eventually("a proxy without a server counts as closed", func() bool { return run("port", proxy) == "1 closed" })
+}
+
+// In check_disk 2.3.3, -w and -c judge only blocks. Without -E, it judges the parent of a file
+// system that is not mounted.
+func TestRecipeForDisksFindsMissingBlocksInodesAndMounts(t *testing.T) {
+	Binary(t)
+	t.Parallel()
+	s := newShell(t, "")
+	if !s.installed("test -x /usr/lib/nagios/plugins/check_disk && unshare -rm true") {
+		t.Skip("needs the monitoring plugins and user namespaces")
+	}
+	words := regexp.MustCompile(`\[(check_disk, .*)/\]`).FindStringSubmatch(repoFile(t, "docs/guides/recipes.md"))[1]
+	plugin := "/usr/lib/nagios/plugins/" + strings.ReplaceAll(words, ",", "") + "$PWD/disk"
+	const mount = "mount -t tmpfs -o size=4m,nr_inodes=20 tmpfs disk"
+	s.run("mkdir disk")
+	for setup, want := range map[string]string{
+		mount: "0",
+		// Like btrfs, this file system has no count of inodes.
+		strings.Replace(mount, "=20", "=0", 1):      "0",
+		mount + "; touch disk/{1..16}":              "1",
+		mount + "; touch disk/{1..20}":              "2",
+		mount + "; head -c 4M /dev/zero >disk/file": "2",
+		mount + "; umount disk":                     "2",
+	} {
+		if got := s.run(fmt.Sprintf("unshare -rm bash -c '{ %s; %s; } &>/dev/null; echo $?'", setup, plugin)); got != want {
+			t.Errorf("after %s: the exit status is %s, want %s", setup, got, want)
+		}
+	}
 }
