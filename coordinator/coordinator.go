@@ -120,6 +120,12 @@ func New(cfg Config) (*Coordinator, error) {
 	if err := cfg.Alerts.Check(); err != nil {
 		return nil, err
 	}
+	// A new cluster has no stored URLs. In other cases, the join or storeSettings decides.
+	if isNew := len(cfg.Join) == 0 && cfg.Etcd == nil && !HasCluster(cfg.DataDir); isNew {
+		if err := refuseNewURLs(cfg.flawedURLs(), nil); err != nil {
+			return nil, err
+		}
+	}
 	for _, address := range cfg.Join {
 		if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
 			return nil, fmt.Errorf("--join %s: want HOST:PORT", address)

@@ -142,7 +142,7 @@ func (r *run) join(ctx context.Context) error {
 	}
 	req := &peerv1.JoinRequest{
 		TokenId: token.ID, Secret: token.Secret, Csr: csr, Name: r.cfg.Name, Address: r.addresses.Listen, Directory: r.directory,
-		ExternalEtcd: r.cfg.Etcd != nil, Replace: r.cfg.Replace, Capability: int32(spec.OwnCapability),
+		ExternalEtcd: r.cfg.Etcd != nil, Replace: r.cfg.Replace, Capability: int32(spec.OwnCapability), FlawedUrls: r.cfg.flawedURLs(),
 	}
 	if !r.cfg.Replace {
 		req.Settings = hashes(r.cfg.Settings.changed())
@@ -241,6 +241,10 @@ func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() 
 		}
 		if err := t.checkJoinSettings(req.GetSettings(), t.podNetwork.State().Record); err != nil {
 			return err
+		}
+		stored, _ := t.readSettings() // checkJoinSettings has returned the error
+		if err := refuseNewURLs(req.GetFlawedUrls(), stored.receivers.Entries); err != nil {
+			return fmt.Errorf("%w: %w", peers.ErrRefused, err)
 		}
 		return check()
 	}

@@ -34,6 +34,7 @@ func (t *term) problems(ctx context.Context) []problems.Problem {
 		nodeDiskProblems(t.cache.View()),
 		secretProblems(t.cache.View()),
 		t.settingsProblems(),
+		t.urlProblems(),
 		problems.FromTexts(problems.LeaderFlapping, problems.Critical, t.facts.Warnings()...),
 		problems.FromTexts(problems.NodePartitioned, problems.Critical, groups),
 		problems.FromTexts(problems.RestorePending, problems.Info, t.restoreNotice()),

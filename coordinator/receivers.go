@@ -4,12 +4,15 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/receiverlist"
 	"github.com/musterhq/muster/coordinator/peers"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -34,6 +37,42 @@ func receiversIn(values map[string]string) (all []receiver.Setting) {
 		for _, text := range texts {
 			all = append(all, receiver.NewSetting(kind, text))
 		}
+	}
+	return all
+}
+
+// flawedURLs describes each receiver's URL that has a part without effect. The key is the
+// receiver.ShortHash of the URL.
+func (s Settings) flawedURLs() map[string]string {
+	flaws := map[string]string{}
+	position := map[receiver.Kind]int{}
+	for _, setting := range receiversIn(s.changed()) {
+		position[setting.Kind]++
+		if flaw := setting.Flaw(); flaw != "" {
+			flaws[receiver.ShortHash(setting.URL)] = fmt.Sprintf("--%s: in URL %d (receiver %s), %s",
+				setting.Kind, position[setting.Kind], setting.Name, flaw)
+		}
+	}
+	return flaws
+}
+
+// refuseNewURLs fails if a result of flawedURLs has a URL that is not stored. An earlier version
+// has accepted the stored ones, so they must not stop a start.
+func refuseNewURLs(flaws map[string]string, stored []*receiverlist.Entry) error {
+	for _, hash := range slices.Sorted(maps.Keys(flaws)) {
+		if !slices.ContainsFunc(stored, func(e *receiverlist.Entry) bool { return receiver.ShortHash(e.URL) == hash }) {
+			return fmt.Errorf("%.500s", flaws[hash])
+		}
+	}
+	return nil
+}
+
+// urlProblems returns a problem for each of flawedURLs. It is too slow to be polled.
+func (s Settings) urlProblems() (all []problems.Problem) {
+	flaws := s.flawedURLs()
+	for _, hash := range slices.Sorted(maps.Keys(flaws)) {
+		// The hash is cut so short that it can't confirm a guess of the URL.
+		all = append(all, problems.Problem{Name: problems.ReceiverURLFlawed, Subject: hash[:6], Summary: flaws[hash]})
 	}
 	return all
 }

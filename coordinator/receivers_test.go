@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -288,4 +290,50 @@ func TestACoordinatorNamesItsReceiversAfterASimultaneousFirstStart(t *testing.T)
 		stored := must(r.readSettings())
 		return len(stored.coordinators(r.peers.Members())) == 1
 	})
+}
+
+func TestURLWithAFlawStopsAStartOnlyIfItIsNew(t *testing.T) {
+	t.Parallel()
+	const flawed = "http://127.0.0.1:1/s3cret#s3cret"
+	wantFlaw := func(what string, got any) {
+		t.Helper()
+		if text := fmt.Sprint(got); !strings.Contains(text, "has no effect") || strings.Contains(text, "s3cret") {
+			t.Errorf("%s: got %v", what, got)
+		}
+	}
+	a := startInProcess(t, "a", nil)
+	first := a.nextTerm(t, nil)
+	const anyPort = "127.0.0.1:0"
+	cfg := Config{
+		Name: "b", DataDir: t.TempDir(), Listen: anyPort, HTTPListen: anyPort, GossipListen: anyPort, Settings: DefaultSettings(), Log: a.log,
+	}
+	cfg.Alerts.Webhooks = []string{flawed}
+	_, err := New(cfg)
+	wantFlaw("a new cluster", err)
+
+	joining := cfg
+	token := must(a.api.Cluster.CreateToken(t.Context(), &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR}))
+	joining.Join, joining.Token = []string{a.addresses.Listen}, token.GetToken()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	wantFlaw("a join", must(New(joining)).Run(ctx))
+
+	restarted := &run{
+		cfg: &cfg, log: a.log, directory: a.directory, db: a.db, cache: a.cache, peers: a.peers, authority: a.authority, secretKey: a.secretKey,
+	}
+	wantFlaw("a restart", restarted.storeSettingsAsAtStart(t))
+
+	err = a.updateSettings(t.Context(), func(stored *storedSettings) error {
+		stored.receivers.Use(receiver.NewSetting(receiver.Webhook, flawed))
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantFlaw("the problems", a.nextTerm(t, first).problems(t.Context()))
+	cfg.DataDir = a.dir.Path()
+	_, err = New(cfg)
+	if err := errors.Join(err, restarted.storeSettingsAsAtStart(t)); err != nil {
+		t.Errorf("a restart with a stored URL: %v", err)
+	}
 }

@@ -122,6 +122,8 @@ type run struct {
 	// hasPeers is true once the field peers is set. The sender of the alert NoLeader starts
 	// earlier, and must check this first.
 	hasPeers atomic.Bool
+	// isJoining is true if this start has added the coordinator to the cluster.
+	isJoining bool
 	// alertConfig contains the receivers of the alert NoLeader.
 	alertConfig atomic.Pointer[alert.Config]
 

@@ -393,6 +393,13 @@ func (r *run) storeSettings(ctx context.Context) error {
 	} else if err != nil {
 		r.log.Warn("the stored settings are replaced with this coordinator's flags", "err", err)
 	}
+	// The leader has judged the URLs at the join, unless it is of version 0.1.0. A refusal now
+	// could cost the cluster its quorum.
+	if err == nil && !r.isJoining {
+		if err := refuseNewURLs(r.cfg.flawedURLs(), stored.receivers.Entries); err != nil {
+			return &RepairError{errors.New("cannot start"), err.Error()}
+		}
+	}
 	// At its first start, this coordinator may not be listed yet.
 	members := slices.DeleteFunc(r.peers.Members(), func(m peers.Member) bool { return m.Directory == r.directory })
 	members = append(members, peers.Member{Directory: r.directory, Name: r.cfg.Name})

@@ -73,6 +73,7 @@ func (r *run) joinAndOpenStore() error {
 		// Start to watch for a leader only after the join, so that a long wait for the join does
 		// not raise the alert NoLeader.
 		defer r.watchLeader()
+		r.isJoining = true
 		return r.join(r.starting)
 	}
 	r.watchLeader()

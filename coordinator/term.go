@@ -28,6 +28,7 @@ import (
 	"github.com/musterhq/muster/coordinator/peers"
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/podresults/usage"
+	"github.com/musterhq/muster/coordinator/problems"
 	"github.com/musterhq/muster/coordinator/restarts"
 	"github.com/musterhq/muster/coordinator/router"
 	"github.com/musterhq/muster/coordinator/store"
@@ -59,6 +60,8 @@ type term struct {
 	tokens *trust.Authority
 
 	settings Settings
+	// urlProblems caches Settings.urlProblems, which would delay a takeover.
+	urlProblems func() []problems.Problem
 	// lastLeader is when the cluster last had a leader before this election, or zero.
 	lastLeader time.Time
 	clock      *clock.Clock
@@ -98,6 +101,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if t.settings, awaitChange, err = r.clusterSettings(); err != nil {
 		return err
 	}
+	t.urlProblems = sync.OnceValue(t.settings.urlProblems)
 	if err := t.buildLeases(); err != nil {
 		return err
 	}

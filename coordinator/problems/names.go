@@ -10,6 +10,7 @@ const (
 	NodeDiskPressure    = "NodeDiskPressure"
 	NodeNotDeleted      = "NodeNotDeleted"
 	ReceiverOverridden  = "ReceiverOverridden"
+	ReceiverURLFlawed   = "ReceiverURLFlawed"
 	RotationUnfinished  = "RotationUnfinished"
 	SecretsUnreadable   = "SecretsUnreadable"
 	SettingsDisagree    = "SettingsDisagree"
@@ -27,6 +28,7 @@ var titles = map[string]string{
 	NodeDiskPressure:    "No pod can start",
 	NodeNotDeleted:      "Node not deleted",
 	ReceiverOverridden:  "Receiver overridden",
+	ReceiverURLFlawed:   "Part of a URL is ignored",
 	RotationUnfinished:  "Rotation unfinished",
 	SecretsUnreadable:   "Secrets unreadable",
 	SettingsDisagree:    "Settings disagree",

@@ -199,7 +199,12 @@ func (m *machine) planServer(server string, arguments map[string][]string) (err 
 	if err != nil {
 		return err
 	}
-	if err := m.Settings.Check(server, from); err != nil {
+	// A coordinator that joins may name URLs of receivers that a new cluster would refuse.
+	checked := from
+	if server == coordinator && len(m.Join) > 0 {
+		checked.Environ = append(slices.Clone(from.Environ), "MUSTER_COORDINATOR_JOIN="+strings.Join(m.Join, ","))
+	}
+	if err := m.Settings.Check(server, checked); err != nil {
 		return fmt.Errorf("the %s would refuse its settings: %w", server, err)
 	}
 	wanted, err := m.Settings.Read(server, Sources{Planned: from.Planned})

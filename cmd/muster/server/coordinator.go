@@ -222,6 +222,7 @@ func DeclareCoordinator(f *pflag.FlagSet) (check func() error) {
 		if err != nil {
 			return err
 		}
+		cfg.Join = s.join
 		_, err = coordinator.New(cfg)
 		return err
 	}

@@ -44,13 +44,12 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	// The library shoutrrr checks many parts of a URL only when it sends. So do a dry run, and
 	// accept the URL if the run gets as far as the network. The library's error is not shown to the
 	// user, because it may quote secrets.
-	trial := delivery{service: service, url: *address, note: note{text: "trial"}, session: new(matrixSession), dry: true}
-	err = trial.send(context.Background())
+	trial := newTrial(service, *address)
 	server := parseHTTP(trial.server)
 	destinations := *trial.destinationList()
 	unnamed := slices.Contains(destinations, "") && !service.allowsEmptyDestination
 	switch {
-	case errors.Is(err, format.ErrInvalidConfigKey):
+	case errors.Is(trial.err, format.ErrInvalidConfigKey):
 		return nil, invalid("has an unknown parameter")
 	case server == nil && trial.server != "":
 		return nil, invalid("has a wrong host or port")
@@ -60,11 +59,12 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	if len(destinations) == 0 {
 		destinations = []string{""}
 	}
-	fixed := map[string]string{}
-	for name, values := range address.Query() {
-		fixed[strings.ToLower(name)] = values[0]
-	}
-	for _, to := range slices.Compact(slices.Sorted(slices.Values(destinations))) {
+	distinct := slices.Compact(slices.Sorted(slices.Values(destinations)))
+	for _, to := range distinct {
+		// The library finds an empty destination at each spare slash, as in "/#channel".
+		if to == "" && len(distinct) > 1 {
+			continue
+		}
 		r := template
 		if len(destinations) > 1 {
 			r.ID = ShortHash(text + "\n" + to)
@@ -78,11 +78,9 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 		r.MaxBatch = math.MaxInt32
 		session := new(matrixSession)
 		r.send = func(ctx context.Context, m Message) error {
-			d := delivery{service: service, url: *address, note: compose(m, cmp.Or(service.textLimit, maxText), service.style), session: session}
+			d := newDelivery(service, *address, compose(m, cmp.Or(service.textLimit, maxText), service.style), session)
 			d.to = to
 			d.dial = r.dialMail
-			d.title = cmp.Or(fixed["title"], d.title)
-			d.fixedPriority = fixed["priority"]
 			return d.send(ctx)
 		}
 		all = append(all, &r)

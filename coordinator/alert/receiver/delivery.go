@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
+	"strings"
 
 	"github.com/nicholas-fedor/shoutrrr/pkg/format"
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
@@ -43,6 +44,19 @@ type delivery struct {
 	server   string
 	accepted bool
 	failure  error
+	// wire is the latest request of a dry run, as its server would get it.
+	wire string
+}
+
+// newDelivery returns the delivery of a note. The URL's title and priority replace the note's.
+func newDelivery(s service, address url.URL, n note, session *matrixSession) *delivery {
+	fixed := map[string]string{}
+	for name, values := range address.Query() {
+		fixed[strings.ToLower(name)] = values[0]
+	}
+	n.title = cmp.Or(fixed["title"], n.title)
+	n.fixedPriority = fixed["priority"]
+	return &delivery{service: s, url: address, note: n, session: session}
 }
 
 // errNotSent means that the library has made no request with the message. Parse refuses the URLs
@@ -149,7 +163,13 @@ func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, context.Canceled
 	}
 	d.server = cmp.Or(d.endpoint, req.URL.String())
+	if d.fixHeader != nil {
+		d.fixHeader(&d.url, req.Header)
+	}
 	if d.dry {
+		var wire strings.Builder
+		_ = req.Write(&wire) // the body is in memory
+		d.wire = d.endpoint + " " + req.URL.Scheme + " " + wire.String()
 		return nil, context.Canceled
 	}
 	exchange := (*delivery).deliver

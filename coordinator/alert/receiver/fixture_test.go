@@ -48,11 +48,11 @@ var samples = map[string]sample{
 	"ifttt":        {Notify, "ifttt://SECRET?events=e&value1=v&messagevalue=3", "Congratulations!"},
 	"join":         {Notify, "join://:SECRET@join?devices=a,b&icon=i", `{"success": true}`},
 	"lark":         {Notify, "lark://open.larksuite.com/SECRET?secret=SECRET", `{"code":0}`},
-	"matrix":       {Notify, "matrix://:SECRET@host.test?rooms=ops:host.test", `{"room_id":"!r"}`},
+	"matrix":       {Notify, "matrix://:SECRET@host.test?rooms=ops:host.test", `{"room_id":"!r","flows":[{"type":"m.login.password"}]}`},
 	"matrix login": {Notify, "matrix://user:SECRET@host.test?disableTLS=yes",
 		`{"flows":[{"type":"m.login.password"}],"access_token":"` + secret + `","joined_rooms":["!r"]}`},
 	"mattermost": {Notify, "mattermost://user@host.test:81/SECRET/channel?icon=i&disabletls=yes", "ok"},
-	"notifiarr":  {Notify, "notifiarr://SECRET?channel=12&name=n&color=c&image=i&thumbnail=t", "{}"},
+	"notifiarr":  {Notify, "notifiarr://SECRET?channel=1&name=n&color=c&image=i&thumbnail=t", "{}"},
 	"ntfy": {Notify, "ntfy://user:SECRET@host.test/SECRET?scheme=http&tags=a,b&actions=x;y&click=c&attach=a&filename=f&delay=1m&email=e" +
 		"&icon=i&cache=no&firebase=no&Priority=Low&title=t", `{"id":"1"}`},
 	"pushbullet": {Notify, "pushbullet://SECRET1234567890123456789012345/phone?title=t", "{}"},
@@ -63,7 +63,7 @@ var samples = map[string]sample{
 	"slack bot":  {Notify, "slack://xoxb:123456789012-1234567890123-SECRET123456789012345@C1?thread_ts=1", `{"ok":true}`},
 	"smtp":       {Notify, "smtp://user:SECRET@localhost/?from=muster@a.test&to=ops@a.test", ""},
 	"teams": {Notify, "teams://" + uuid + "@" + uuid + "/33333333012222222222333333333344/" + uuid +
-		"/SECRET?host=a.webhook.office.com&color=f00", "1"},
+		"/SECRET?host=a.webhook.office.com&color=red", "1"},
 	"teams workflow": {Notify, "teams://?host=" + url.QueryEscape("https://a.logic.azure.com/workflows/1?v=1&sig=SECRET"), ""},
 	"telegram":       {Notify, "telegram://123:SECRET@telegram?chats=-100:5&preview=no&notification=no", `{"ok":true}`},
 	"wecom":          {Notify, "wecom://SECRET?mentioned_list=ann", `{"errcode":0}`},
@@ -175,6 +175,7 @@ func (n *network) serveHTTP(conn net.Conn) {
 
 func fieldsOf(req *http.Request) map[string]string {
 	fields := map[string]string{"method": req.Method, "scheme": req.URL.Scheme, "url": req.Host + req.URL.Path}
+	fields["query"] = req.URL.RawQuery
 	req.ParseForm()
 	for prefix, values := range map[string]url.Values{"header.": url.Values(req.Header), "form.": req.Form} {
 		for name := range values {

@@ -22,11 +22,12 @@ import (
 )
 
 var mailService = service{
-	library:      new(mailurl.Service),
-	example:      "USER:PASSWORD@mail.example.test:587/?from=muster@example.test&to=ops@example.test",
-	textLimit:    32 << 10,
-	destinations: func(config any) *[]string { return &config.(*mailurl.Config).ToAddresses },
-	sendItself:   (*delivery).sendMail,
+	library:        new(mailurl.Service),
+	example:        "USER:PASSWORD@mail.example.test:587/?from=muster@example.test&to=ops@example.test",
+	textLimit:      32 << 10,
+	comparesConfig: true,
+	destinations:   func(config any) *[]string { return &config.(*mailurl.Config).ToAddresses },
+	sendItself:     (*delivery).sendMail,
 }
 
 // mailAddress matches a valid mail address, or a local name such as "root".
@@ -63,6 +64,7 @@ func (d *delivery) sendMail() error {
 	server := net.JoinHostPort(c.Host, fmt.Sprint(c.Port))
 	d.server = "http://" + server
 	if d.dry {
+		clearUnused(c)
 		return errNotSent
 	}
 	conn, err := d.dial(d.ctx, "tcp", server)
@@ -78,6 +80,26 @@ func (d *delivery) sendMail() error {
 	return submit(client, c, d.note)
 }
 
+// clearUnused clears the settings that sendMail does not apply; see service.comparesConfig.
+func clearUnused(c *mailurl.Config) {
+	c.UseHTML = false
+	c.Timeout = 0
+	if c.Auth == mailurl.AuthTypes.None {
+		c.Username, c.Password = "", ""
+	}
+	if !c.UseStartTLS && !hasImplicitTLS(c) {
+		c.RequireStartTLS = false
+		if c.Encryption == mailurl.EncExplicitTLS {
+			c.Encryption = mailurl.EncNone
+		}
+	}
+}
+
+func hasImplicitTLS(c *mailurl.Config) bool {
+	impliedByPort := c.Encryption == mailurl.EncAuto && c.Port == mailurl.ImplicitTLSPort
+	return impliedByPort || c.Encryption == mailurl.EncImplicitTLS
+}
+
 // limitedConn limits the bytes that are read from a mail server. go-mail itself reads a reply of
 // any length.
 type limitedConn struct {
@@ -90,9 +112,8 @@ func (c limitedConn) Read(p []byte) (int, error) { return c.reader.Read(p) }
 // greet starts a session with the URL's encryption and credentials.
 func greet(conn net.Conn, c *mailurl.Config) (*smtp.Client, error) {
 	tlsConfig := &tls.Config{ServerName: c.Host, InsecureSkipVerify: c.SkipTLSVerify}
-	impliedByPort := c.Encryption == mailurl.EncAuto && c.Port == mailurl.ImplicitTLSPort
 	startTLS := c.UseStartTLS
-	if impliedByPort || c.Encryption == mailurl.EncImplicitTLS {
+	if hasImplicitTLS(c) {
 		conn = tls.Client(conn, tlsConfig)
 		startTLS = false
 	}

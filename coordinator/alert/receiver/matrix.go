@@ -12,10 +12,11 @@ import (
 
 var matrixService = service{
 	library: new(matrix.Service), example: ":TOKEN@matrix.example.test?rooms=ROOM", successPattern: jsonObject,
-	destinations: func(config any) *[]string { return &config.(*matrix.Config).Rooms },
-	complete:     func(d *delivery) bool { return d.config.(*matrix.Config).Password != "" },
-	adapt:        func(d *delivery, _ types.Params) { d.extra = object{"m.mentions": object{}} },
-	exchange:     (*delivery).exchangeWithMatrix,
+	comparesConfig: true,
+	destinations:   func(config any) *[]string { return &config.(*matrix.Config).Rooms },
+	complete:       func(d *delivery) bool { return d.config.(*matrix.Config).Password != "" },
+	adapt:          func(d *delivery, _ types.Params) { d.extra = object{"m.mentions": object{}} },
+	exchange:       (*delivery).exchangeWithMatrix,
 }
 
 // matrixSession is what a receiver remembers between messages.

@@ -3,10 +3,12 @@ package receiver
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"mime"
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/discord"
@@ -30,6 +32,7 @@ import (
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/specialized/generic"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/specialized/notifiarr"
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
+	"golang.org/x/net/http/httpguts"
 )
 
 // service has everything that is special about one scheme of --notify. Only library and example are
@@ -54,6 +57,9 @@ type service struct {
 	// setsClientOnce means that the library must get its HTTP client only before Initialize, and
 	// not again after it.
 	setsClientOnce bool
+	// comparesConfig means that dry runs are compared by the library's config, because their
+	// requests are incomplete or differ each time. The service must use all fields of that config.
+	comparesConfig bool
 
 	// destinations returns the list of chats or addresses in the library's config. Each of them
 	// becomes a receiver of its own.
@@ -68,6 +74,8 @@ type service struct {
 	complete func(*delivery) bool
 	// adapt changes the message, the library's config or its parameters before the library sends.
 	adapt func(*delivery, types.Params)
+	// fixHeader corrects the header of a request of the library. It gets the receiver's URL.
+	fixHeader func(*url.URL, http.Header)
 	// skips reports whether a request of the library is unnecessary. Such a request is not made.
 	skips func(*http.Request) bool
 	// exchange makes a request of the library. The default is delivery.deliver.
@@ -119,7 +127,8 @@ var services = map[string]service{
 		library: new(generic.Service), example: "example.test/hook", successPattern: anyBody,
 		// The library sends the parameter "title" only if the URL asks for JSON. So put the title
 		// into the text too.
-		adapt: func(d *delivery, _ types.Params) { d.text = d.titled() },
+		adapt:     func(d *delivery, _ types.Params) { d.text = d.titled() },
+		fixHeader: restoreHeaderNames,
 	},
 	"googlechat": googleChat,
 	"gotify": {
@@ -134,8 +143,12 @@ var services = map[string]service{
 		library: new(ifttt.Service), example: "KEY?events=EVENT", successPattern: notHTML, showsNoTitle: true,
 		destinations: func(config any) *[]string { return &config.(*ifttt.Config).Events },
 	},
-	"join":       {library: new(join.Service), example: ":KEY@join?devices=DEVICE", successPattern: `"success": *true`},
-	"lark":       {library: new(lark.Service), example: "open.larksuite.com/TOKEN", successPattern: `"(code|StatusCode)": *0`},
+	"join": {library: new(join.Service), example: ":KEY@join?devices=DEVICE", successPattern: `"success": *true`},
+	"lark": {
+		library: new(lark.Service), example: "open.larksuite.com/TOKEN", successPattern: `"(code|StatusCode)": *0`, comparesConfig: true,
+		// The library parses the URL's link, but sends only that of the parameters.
+		adapt: func(d *delivery, params types.Params) { params["link"] = d.config.(*lark.Config).Link },
+	},
 	"matrix":     matrixService,
 	"mattermost": {library: new(mattermost.Service), example: "mattermost.example.test/TOKEN", style: markdown, successPattern: notHTML},
 	"notifiarr":  {library: new(notifiarr.Service), example: "KEY?channel=123", style: markdown, successPattern: notHTML},
@@ -159,12 +172,13 @@ var services = map[string]service{
 		allowsEmptyDestination: true,
 	},
 	"pushover": {
-		library: new(pushover.Service), example: ":TOKEN@USER", successPattern: notHTML, textLimit: 1024,
+		library: new(pushover.Service), example: ":TOKEN@USER", successPattern: notHTML, textLimit: 1024, comparesConfig: true,
 		adapt: func(d *delivery, params types.Params) {
 			params["priority"] = d.priority("1", "0", "-1")
 			// The URL may ask for the priority "emergency". The library would then use the normal
 			// one, so use "high" instead.
-			if d.config.(*pushover.Config).Priority > 1 {
+			if c := d.config.(*pushover.Config); c.Priority > 1 {
+				c.Priority = 1
 				params["priority"] = "1"
 			}
 		},
@@ -207,6 +221,30 @@ var services = map[string]service{
 	},
 }
 
+// camelCase matches a name such as "contentType", which is the library's documented way to write
+// "Content-Type".
+var camelCase = regexp.MustCompile(`^[a-z]*([A-Z][a-z0-9]+)+$`)
+
+// restoreHeaderNames sends each parameter "@NAME" as the header NAME. The library puts a hyphen
+// before each capital, and makes "X-A-P-I-Key" of "X-API-Key". A name in camelCase may mean either
+// form, so it gets both.
+func restoreHeaderNames(u *url.URL, header http.Header) {
+	// The library also turns a digit after a hyphen into a control character.
+	maps.DeleteFunc(header, func(name string, _ []string) bool { return !httpguts.ValidHeaderFieldName(name) })
+	query := u.Query()
+	for _, key := range slices.Sorted(maps.Keys(query)) {
+		name, isHeader := strings.CutPrefix(key, "@")
+		if !isHeader || name == "" {
+			continue
+		}
+		if !camelCase.MatchString(name) {
+			hyphenated := capital.ReplaceAllString(name, "-$1")
+			header.Del(strings.TrimPrefix(hyphenated, "-"))
+		}
+		header.Set(name, query.Get(key))
+	}
+}
+
 var googleChat = service{
 	library: new(googlechat.Service), example: "chat.googleapis.com/v1/spaces/SPACE/messages?key=KEY&token=TOKEN",
 	style: markdown, successPattern: notHTML, showsNoTitle: true,
@@ -244,5 +282,6 @@ var (
 	escapeTags = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace
 	// withoutEmphasis replaces the characters for emphasis in Markdown by others that look similar.
 	withoutEmphasis = strings.NewReplacer("*", "∗", "_", "＿", "~", "∼").Replace
+	capital         = regexp.MustCompile(`-?([A-Z])`)
 	codeSpan        = regexp.MustCompile("`(.*)`")
 )
