@@ -181,8 +181,7 @@ func (j *judge) isExcused(subject string, at time.Duration) bool {
 func (j *judge) isTakenUnnamed(subject target, suffices alertFilter, at time.Duration) bool {
 	return slices.ContainsFunc(j.takings, func(t taking) bool {
 		isSilenced := slices.Contains(t.targets, subject.url) && j.mayBeSilenced(subject.url, t.at, t.at)
-		isNamed := slices.Contains(t.targets, subject.url) || t.labels["instance"] == subject.url
-		isCovered := isNamed && j.check(subject.name).secondReceiver != ""
+		isCovered := t.labels["instance"] == subject.url && j.check(subject.name).secondReceiver != ""
 		mayLack := isSilenced || isCovered
 		if at < t.at || at > t.deleted || !mayLack || !suffices(t.labels) {
 			return false

@@ -32,6 +32,8 @@ type checkEvaluation struct {
 	named map[verdict.TargetID][]*targetRule
 	// withheld has the entries of named whose alerts cover no other; see [Silences.Withholds].
 	withheld map[naming]bool
+	// informed has the receivers of those entries of named whose rules are grouped.
+	informed map[naming][]string
 	// outages has the reaches of the alerts CheckDown and ChecksUnconfirmed that are not withheld.
 	// withheldOutages has the subjects of the others.
 	outages         map[scope][]reach
@@ -54,7 +56,7 @@ func Checks(e *Evaluation, table *verdict.Table) {
 	}
 	c := &checkEvaluation{
 		Evaluation: e, table: table, named: map[verdict.TargetID][]*targetRule{}, withheld: map[naming]bool{},
-		outages: map[scope][]reach{}, withheldOutages: map[scope]bool{},
+		informed: map[naming][]string{}, outages: map[scope][]reach{}, withheldOutages: map[scope]bool{},
 	}
 	for key, alert := range e.Firing {
 		c.index(key, alert)
@@ -105,6 +107,9 @@ func (c *checkEvaluation) index(key Key, alert *Alert) {
 		withheld := c.Silences != nil && c.Silences.Withholds(key, alert, id)
 		if withheld {
 			c.withheld[naming{id, rule}] = true
+		}
+		if rule.grouped {
+			c.informed[naming{id, rule}] = append(c.informed[naming{id, rule}], orDefault(alert.Receivers)...)
 		}
 		if rule.isOutage() {
 			c.indexOutage(id, alert, withheld)

@@ -154,7 +154,8 @@ func (c *checkEvaluation) rootCauseIsDown(target *verdict.Facts) (down bool) {
 }
 
 // currentReceivers returns Alert.Receivers for a firing alert about these targets. A receiver keeps
-// the alert while a check lists it. It joins when one of its targets is bad, and nothing covers it.
+// the alert while a check lists it. It joins when the alert's only target is bad, and nothing
+// covers it.
 func (c *checkEvaluation) currentReceivers(rule *targetRule, alert *Alert, targets []*verdict.Facts) []string {
 	informed := orDefault(alert.Receivers)
 	var names []string
@@ -173,17 +174,36 @@ func (c *checkEvaluation) currentReceivers(rule *targetRule, alert *Alert, targe
 	return asReceivers(names)
 }
 
-// lateReceivers returns the receivers that would get a firing alert if it began now.
+// lateReceivers returns the receivers that would get a firing alert about one target if it began
+// now.
 func (c *checkEvaluation) lateReceivers(rule *targetRule, target *verdict.Facts) []string {
 	current := c.ruleFor(target)
 	standsForCurrent := rule == current || (rule.name == CheckDown && current.isOutage())
-	if !standsForCurrent || isMuted(target.Check, c.Now) {
+	if rule.grouped || !standsForCurrent || isMuted(target.Check, c.Now) {
 		return nil
 	}
 	if decided, receivers := c.decideDue(current, target); decided.isDue() {
 		return receivers
 	}
 	return nil
+}
+
+// decideSecondGroup is decideStart for a target that the rule's alert already names. A receiver
+// that lacks an alert about a group can't join it, because the other targets may be paused, covered
+// or well by now. So it gets an alert of its own.
+func (c *checkEvaluation) decideSecondGroup(rule *targetRule, target *verdict.Facts) (decision, []string) {
+	informed := c.informed[naming{target.ID, rule}]
+	isInformed := func(name string) bool { return slices.Contains(informed, name) }
+	listed := target.Check.Spec.Receivers
+	if !slices.ContainsFunc(listed, isInformed) || containsAll(informed, listed) {
+		return alreadyNamed, nil
+	}
+	decided, receivers := c.decideDue(rule, target)
+	receivers = slices.DeleteFunc(receivers, isInformed)
+	if len(receivers) == 0 {
+		return alreadyNamed, nil
+	}
+	return decided, receivers
 }
 
 // asReceivers returns Alert.Receivers for names that may repeat.

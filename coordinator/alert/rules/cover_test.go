@@ -131,6 +131,19 @@ func TestATargetThatOutlastsItsDependencyReachesAllItsReceivers(t *testing.T) {
 	}
 }
 
+func TestAReceiverThatLosesItsCoverGetsNoOtherTargetOfAGroup(t *testing.T) {
+	s := newSite(t)
+	s.add("db", "", check.Spec{Receivers: []string{"ops"}})
+	s.add("shop", "", check.Spec{DependsOn: "db", Receivers: []string{"ops", "web"}})
+	s.add("blog", "", check.Spec{DependsOn: "db", Receivers: []string{"web"}})
+	s.set(hangs, "db", "shop", "blog")
+	s.expect(3*time.Minute, "db>ops >web")
+	muted := *s.table.Check(spec.ObjectName{Namespace: "default", Name: "db"})
+	muted.Spec.NoAlert = true
+	s.table.SetCheck(&muted, "", func(verdict.TargetID) *check.TargetRecord { return nil }, s.Now)
+	s.expect(time.Minute, "shop>ops")
+}
+
 func TestAFailedRunIsCoveredLikeAnOutage(t *testing.T) {
 	for _, row := range []struct{ severity, want string }{{"", "job>web"}, {"info", "job>ops,web"}} {
 		s := newSite(t)

@@ -203,8 +203,10 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) (
 	switch {
 	case isMuted(target.Check, c.Now):
 		return muted, nil
-	case slices.Contains(c.named[target.ID], rule) || c.coveredBy(target, rule.replacedBy...):
+	case c.coveredBy(target, rule.replacedBy...):
 		return alreadyNamed, nil
+	case slices.Contains(c.named[target.ID], rule):
+		return c.decideSecondGroup(rule, target)
 	}
 	return c.decideDue(rule, target)
 }
