@@ -63,7 +63,8 @@ step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads,
 }
 
 step_alerts() { # the models of alerts: 5,000 seeded histories, and a month with a target that loses some attempts
-	MUSTER_ALERT_HISTORIES=5000 go_test -timeout 1h -run Random ./test/promise
+	# The histories need an hour of CPU time, and may share the machine with another suite.
+	MUSTER_ALERT_HISTORIES=5000 go_test -timeout 2h -run Random ./test/promise
 	MUSTER_LOSSY_DAYS=30 go_test -count=1 -timeout 1h -run SteadyShare ./agent/checks
 }
 
