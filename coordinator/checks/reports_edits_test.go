@@ -74,6 +74,27 @@ func TestEndOfAPauseDoesNotExtendTheOutageOfAPastMonth(t *testing.T) {
 	})
 }
 
+func TestFlappingDoesNotChangeTheOutagesOfAPastMonth(t *testing.T) {
+	for _, earlier := range []int{1, 2, 3} {
+		synctest.Test(t, func(t *testing.T) {
+			f := startAt(t, february.Start().Add(-3*time.Minute))
+			f.set("shop", 0, shopURL)
+			for range earlier {
+				f.outage(10*time.Second, shopURL)
+			}
+			f.pass(time.Until(february.Start()) + time.Second)
+			past := map[check.Month]shownReport{january: f.shown(january)}
+			for range 3 {
+				f.outage(10*time.Second, shopURL)
+				f.wantShown(past)
+			}
+			if rows := f.shown(february).Figures.Outages; len(rows) != 1 || rows[0].Count != 3 {
+				t.Errorf("the new month has the rows %+v, want one with 3 outages", rows)
+			}
+		})
+	}
+}
+
 func shopURLs(count int) (urls []string) {
 	for i := range count {
 		urls = append(urls, fmt.Sprint("http://shop/", i))

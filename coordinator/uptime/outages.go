@@ -51,8 +51,16 @@ func (p *Past) addOutage(cal Calendar, end time.Time) {
 	if len(p.outages) > 0 && continuesOutage(p.transitions) {
 		// A pause or the verdict Unknown has only interrupted the previous outage.
 		next.Count = 0
+		p.outages = AppendOutage(p.outages, next)
+		return
 	}
-	p.outages = AppendOutage(p.outages, next)
+	// A new outage joins no row of a past month, because that would change the month's report.
+	monthStart := check.MonthOf(end).Start()
+	past := len(p.outages)
+	for past > 0 && !p.outages[past-1].StartTime.Before(monthStart) {
+		past--
+	}
+	p.outages = slices.Concat(p.outages[:past], AppendOutage(p.outages[past:], next))
 }
 
 // AppendOutage returns a new list that ends with next. Short outages in quick succession are merged
