@@ -187,11 +187,51 @@ func (t *Table) awaitDependency(target *targetState, dependency *checkState, now
 	return !target.suffices(failedAgain)
 }
 
+// recordAwaitedOutage must run before a vote passes. That pass may end an outage that still waits
+// in awaitDependency. The wait may delay the outage, but must not keep it out of the record.
+func (t *Table) recordAwaitedOutage(target *targetState, passing *voteState, now time.Time) {
+	if target.waiting.IsZero() || !uptime.IsUp(target.current().Verdict) {
+		return
+	}
+	stillFails := func(vote *voteState) bool { return vote.fails() && vote != passing }
+	endsOutage := target.suffices((*voteState).fails) && !target.suffices(stillFails)
+	dependency := t.dependencyOf(target.check, target.node)
+	if !endsOutage || dependency == nil {
+		return
+	}
+	outage := target.commonest(check.Down, (*voteState).fails)
+	// A short outage of the uplink may end before its own check is Down.
+	if dependency.hasNewFailure(target.node, target.outageStart(now)) {
+		outage = conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " has failed at the same time"}
+	}
+	target.endWait()
+	target.undecided.total = 0
+	t.applyConclusion(target, outage, now)
+}
+
+// hasNewFailure reports whether a target that concerns a node has failed an attempt since a time.
+// It ignores the votes that began to fail more than Grace earlier, such as those for a dead host.
+func (c *checkState) hasNewFailure(node string, since time.Time) bool {
+	hasFailed := func(vote *voteState) bool {
+		if vote.reportsFailure() && since.Sub(vote.since) > Grace {
+			return false
+		}
+		for i := range vote.recent {
+			if attempt := vote.recent.at(i); attempt.Outcome == spec.OutcomeFailure && !attempt.Time.Before(since) {
+				return true
+			}
+		}
+		return false
+	}
+	return slices.ContainsFunc(c.targetsFor(node), func(target *targetState) bool { return target.has(hasFailed) })
+}
+
 // probeDependency asks the dependency's nodes to probe now, at most once a second. When a target of
-// the dependency has passed after this target's last failure, it asks this target's failing nodes
+// the dependency has passed after this target's failure, it asks this target's failing nodes
 // to probe again.
 func (t *Table) probeDependency(target *targetState, dependency *checkState, now time.Time) {
-	failed := target.lastFailure()
+	// Failures during the wait don't count, or a slow dependency could never catch up with them.
+	failed := spec.Earlier(target.lastFailure(), target.waiting)
 	lacksPass := func(vote *voteState) bool {
 		return !vote.passes() || vote.counted.Outcome == spec.OutcomeFailure || vote.counted.Time.Before(failed)
 	}
@@ -199,7 +239,7 @@ func (t *Table) probeDependency(target *targetState, dependency *checkState, now
 		return other.count(lacksPass) < len(other.votes) && !other.suffices(lacksPass)
 	}
 	// No node can probe a push check, or a check whose attempts are errored. A wait for its pass
-	// would hide each outage that is shorter than Grace.
+	// would delay each outage by Grace.
 	others := dependency.targetsFor(target.node)
 	if slices.ContainsFunc(others, works) || !slices.ContainsFunc(others, (*targetState).canBeProbed) {
 		target.dependencyPassed = now

@@ -21,6 +21,9 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	if vote.node.Outpost {
 		report.Since = spec.Later(report.Since, vote.earliestSince(report.Vote, probe, now))
 	}
+	if report.Vote == check.VotePass || report.Vote == check.VoteWarn {
+		t.recordAwaitedOutage(target, vote, now)
+	}
 	vote.apply(report, len(target.votes))
 	// The target's first attempt gives it a slot (a position in the latency history), which changes
 	// its record. Store the record now, unless it has no transition yet. In that case, the slot is
