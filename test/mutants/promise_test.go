@@ -42,7 +42,7 @@ var promiseMutants = []mutant{
 	// An alert covers another for receivers that it does not reach.
 	{"promise", "coordinator/alert/rules/cover.go", ` && containsAll(e.Route(cause.receivers), e.Route([]string{name}))`, ``},
 	// A dependency takes an answered failure out of the report.
-	{"promise", "coordinator/checks/verdict/decide.go", `!target.has((*voteState).failsWithAnswer)`, `true`},
+	{"promise", "coordinator/checks/verdict/decide.go", `!hasAnswered`, `true`},
 	// A silence stops no message.
 	{"promise", "coordinator/alert/queue.go", `|| r.withholds(q) {`, `{`},
 	// A silence also stops the end of a sent alert.

@@ -53,7 +53,7 @@ func TestTargetIsUnknownFromItsFirstFailureUntilItAnswersANode(t *testing.T) {
 		t.Errorf("Unknown since %v, want %v", since, began)
 	}
 	w.cast(idOf("shop", 0), "TTS")
-	w.want("shop", check.Down, check.ReasonTimeout)
+	w.want("shop", check.Down, check.ReasonStatus)
 }
 
 func TestDependencyThatNoNodeCanProbeHidesNoShortOutage(t *testing.T) {

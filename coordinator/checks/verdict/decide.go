@@ -34,8 +34,9 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	passing := target.count((*voteState).passes)
 	failing := target.find((*voteState).fails)
 	// If the target answers a node, the way to it works. So its dependency is no excuse.
+	hasAnswered := target.has((*voteState).failsWithAnswer)
 	var dependency *checkState
-	if !target.has((*voteState).failsWithAnswer) {
+	if !hasAnswered {
 		dependency = t.dependencyOf(target.check, target.node)
 	}
 	target.undecided.update(failing != nil, now)
@@ -65,6 +66,11 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		}
 		target.endWait()
 		target.undecided.total = 0
+		// The first answer ends row 1, while the other votes still have their old reason. The
+		// record of the outage must name that answer.
+		if target.blamesDependency() && hasAnswered {
+			return target.commonest(check.Down, (*voteState).failsWithAnswer)
+		}
 		return target.commonest(check.Down, (*voteState).fails)
 	}
 
