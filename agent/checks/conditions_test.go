@@ -139,7 +139,7 @@ func TestPhaseFollowsTheSeedAndTheHost(t *testing.T) {
 	phase := func(seed uint64, url string) time.Duration {
 		v, _ := idleVoter(t)
 		v.cfg.Seed = seed
-		return v.newTargetLocked(v.checks["t"], url).phase
+		return v.newTargetLocked(v.checks["t"], "", url).phase
 	}
 	base := phase(1, "http://a")
 	if phase(1, "http://a") != base || phase(2, "http://a") == base || phase(1, "http://b") == base {

@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -169,7 +170,8 @@ func (v *Voter) begin(target *target) {
 	if !isDue || !v.acquire(v.ctx, settings) {
 		return
 	}
-	job := func() { v.record(target, v.attempt(v.ctx, settings, &target.parsed)) }
+	ctx := handler.WithCheck(v.ctx, target.checkUID)
+	job := func() { v.record(target, v.attempt(ctx, settings, &target.parsed)) }
 	select {
 	case v.jobs <- job:
 	default:

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/agent/checks/handler"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -262,7 +263,7 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 		url := assigned.GetUrl()
 		delete(removed, url)
 		if byURL[url] == nil {
-			byURL[url] = v.newTargetLocked(check, url)
+			byURL[url] = v.newTargetLocked(check, uid, url)
 			if assigned.GetUrgent() {
 				v.hurryLocked(byURL[url])
 			}
@@ -369,7 +370,7 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 			parsed, _ := check.ParseTarget(assigned.GetUrl())
 			address := trial.GetTraceAddress()
 			if settings != nil {
-				attempt := v.attemptForTrial(ctx, settings, &parsed)
+				attempt := v.attemptForTrial(handler.WithCheck(ctx, assignment.GetUid()), settings, &parsed)
 				if attempt == nil {
 					return
 				}

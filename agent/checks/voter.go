@@ -102,7 +102,8 @@ type settingsKey struct {
 	digest  [sha256.Size]byte
 }
 
-// target is one URL of a check. Voter.mu guards it, except for url and parsed, which never change.
+// target is one URL of a check. Voter.mu guards it, except for checkUID, url and parsed, which
+// never change.
 // It has three states:
 //
 //	queued   The wheel has the target, and its next attempt starts at the time due.
@@ -113,6 +114,7 @@ type target struct {
 	// timer wheel keeps a removed target until its next attempt is due, and the Secrets must not
 	// stay in memory that long.
 	settings *settings
+	checkUID string
 	url      string
 	parsed   check.Target
 	// handle is the number by which the coordinator identifies the target on the open stream. It is
@@ -165,11 +167,11 @@ func (v *Voter) removeTargetLocked(target *target) {
 	delete(v.handles, target.handle)
 }
 
-func (v *Voter) newTargetLocked(c *assignedCheck, url string) *target {
+func (v *Voter) newTargetLocked(c *assignedCheck, checkUID, url string) *target {
 	parsed, _ := check.ParseTarget(url) // the coordinator has validated it
 	random := rand.NewPCG(cmp.Or(v.cfg.Seed, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(parsed.Host))))
 	phase := time.Duration(random.Uint64() % uint64(2*c.probe.Period))
-	target := &target{settings: c.settings, url: url, parsed: parsed, phase: phase, tally: tally{vote: check.VoteMissing}}
+	target := &target{settings: c.settings, checkUID: checkUID, url: url, parsed: parsed, phase: phase, tally: tally{vote: check.VoteMissing}}
 	c.targets = append(c.targets, target)
 	v.load += target.load()
 	v.scheduleLocked(target, time.Since(v.start))

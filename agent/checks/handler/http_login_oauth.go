@@ -29,9 +29,8 @@ type oauthLogin struct {
 	mu sync.Mutex
 	// grants has the latest token request for each set of expanded fields.
 	grants *simplelru.LRU[tokenRequest, *grant]
-	// replacements has the recent requests that were meant to replace an old token, except for
-	// those that have helped.
-	replacements []*grant
+	// replacements has the latest replacement of each check, by its UID, unless that has helped.
+	replacements map[string]replacement
 }
 
 // grant is one token request with its result. oauthLogin.mu guards its fields. Only those from
@@ -39,7 +38,6 @@ type oauthLogin struct {
 type grant struct {
 	login   *oauthLogin
 	request tokenRequest
-	began   time.Time
 	// done is closed when the request has ended. ended is zero until then.
 	done  chan struct{}
 	ended time.Time
@@ -63,7 +61,7 @@ type grant struct {
 
 func (l *oauthLogin) newGrant(request tokenRequest) *grant {
 	return &grant{
-		login: l, request: request, began: time.Now(), done: make(chan struct{}),
+		login: l, request: request, done: make(chan struct{}),
 		failedFor: map[destination]bool{}, answers: map[destination]answer{},
 	}
 }
@@ -81,7 +79,7 @@ func (p *Probe) compileOAuth(settings *check.OAuth2) (login, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &oauthLogin{OAuth2: settings, server: p.forTokenServer(), grants: grants}, nil
+	return &oauthLogin{OAuth2: settings, server: p.forTokenServer(), grants: grants, replacements: map[string]replacement{}}, nil
 }
 
 func (l *oauthLogin) authorize(a *attempt, variables map[string]string) (credential, *problem) {

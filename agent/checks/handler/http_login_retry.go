@@ -1,8 +1,9 @@
 package handler
 
 import (
+	"context"
+	"maps"
 	"net/http"
-	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/excerpt"
@@ -15,17 +16,30 @@ import (
 // content for guests. In a flow, only a later step may show that. So the whole attempt is repeated.
 
 const (
-	// replaceEvery limits the requests for new tokens while they don't help.
+	// replaceEvery limits a check's requests for new tokens while they don't help.
 	replaceEvery = time.Minute
 	// maxAnswers limits the answers that a grant keeps. Targets come and go, and a token may live
 	// for months.
 	maxAnswers = 1 << 14
 )
 
+type checkKey struct{}
+
+// WithCheck returns a context for Probe.Attempt that names the attempt's check. Checks that share a
+// Probe also share its tokens, but each has its own limit for replacing them.
+func WithCheck(ctx context.Context, uid string) context.Context {
+	return context.WithValue(ctx, checkKey{}, uid)
+}
+
+func (a *attempt) checkUID() string {
+	uid, _ := a.parent.Value(checkKey{}).(string)
+	return uid
+}
+
 // answer is the summary of an attempt that shows whether a target treats a token as before.
 type answer struct {
 	passed bool
-	// status is that of the last response. Each 5xx counts as 500.
+	// status is that of the last request, or 0 if it got no response.
 	status int32
 	// redirectEnds is the field of the same name in attempt.
 	redirectEnds string
@@ -35,9 +49,20 @@ func (a *attempt) answer() answer {
 	r := a.result
 	return answer{
 		passed:       r.Outcome == spec.OutcomeSuccess || r.Outcome == spec.OutcomeWarning,
-		status:       min(r.StatusCode, http.StatusInternalServerError),
+		status:       r.StatusCode,
 		redirectEnds: a.redirectEnds,
 	}
+}
+
+func (a answer) isServerError() bool { return a.status >= http.StatusInternalServerError }
+
+// improvesOn reports whether the answer to a new token shows that the token has helped.
+func (a answer) improvesOn(old answer) bool {
+	if !a.passed {
+		return false
+	}
+	isPlain := a.status/100 == 2 && a.redirectEnds == ""
+	return isPlain || !old.passed
 }
 
 // probeWithTokens is like probeOnce. If the target has answered and has not plainly accepted an old
@@ -48,6 +73,10 @@ func (a *attempt) probeWithTokens() {
 	retry.result = new(*a.result)
 	a.probeOnce()
 	first := a.answer()
+	// A token can't explain a missing response, unless it has caused a redirect to a dead page.
+	if first.status == 0 && first.redirectEnds == "" {
+		return
+	}
 
 	var replacements []*grant
 	for _, g := range a.grants {
@@ -58,10 +87,9 @@ func (a *attempt) probeWithTokens() {
 		}
 		next, fault := g.replace(&retry, first)
 		switch {
-		case next != nil && first.status == http.StatusInternalServerError:
+		case next != nil && first.isServerError():
 			// The server may have acted on the request, so only the next attempt uses the new
 			// token.
-			next.noteAnswer(a.destination(), first)
 		case next != nil:
 			replacements = append(replacements, next)
 		case fault != nil && !first.passed:
@@ -84,8 +112,8 @@ func (a *attempt) probeWithTokens() {
 	*a.result = *retry.result
 	for _, g := range replacements {
 		g.noteAnswer(a.destination(), second)
-		if second.passed && !first.passed {
-			g.exemptFromLimit()
+		if second.improvesOn(first) {
+			g.exemptFromLimit(a.checkUID())
 		}
 	}
 }
@@ -112,7 +140,7 @@ func (g *grant) noteAnswer(to destination, got answer) bool {
 // replace returns a grant with a newer token, or the fault of the latest request for one. Both are
 // nil if the limit or the attempt's time allows no request. got is the answer to the old token.
 func (g *grant) replace(a *attempt, got answer) (*grant, *problem) {
-	next, isNew := g.joinReplacement(a.destination(), got)
+	next, isNew := g.joinReplacement(a.checkUID(), got)
 	if isNew {
 		g.login.fetch(a, next)
 	} else if next == nil || !a.await(next) {
@@ -131,27 +159,46 @@ func (g *grant) replace(a *attempt, got answer) (*grant, *problem) {
 
 // joinReplacement returns the request that replaces the token, or nil. If isNew is true, the caller
 // must call fetch.
-func (g *grant) joinReplacement(to destination, got answer) (next *grant, isNew bool) {
+func (g *grant) joinReplacement(checkUID string, got answer) (next *grant, isNew bool) {
 	l := g.login
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if latest, exists := l.grants.Get(g.request); exists && latest != g {
 		return latest, false
 	}
-	l.replacements = slices.DeleteFunc(l.replacements, func(r *grant) bool { return time.Since(r.began) >= replaceEvery })
-	limit := 1
-	// A changed answer is a new case: a server has restarted after its 503, or has forgotten the
-	// token while another target is broken. The earlier case must not use up its request.
-	if got != g.answers[to] && g.replacement == nil {
-		limit = 2
-	}
 	isRunning := g.replacement != nil && g.replacement.ended.IsZero()
-	if isRunning || len(l.replacements) >= limit {
+	previous, isLimited := l.replacements[checkUID]
+	isTooEarly := isLimited && time.Since(previous.began) < previous.pauseBefore(got)
+	if isRunning || isTooEarly {
 		return g.replacement, false
 	}
+	maps.DeleteFunc(l.replacements, func(_ string, r replacement) bool { return time.Since(r.began) >= 2*replaceEvery })
 	g.replacement = l.newGrant(g.request)
-	l.replacements = append(l.replacements, g.replacement)
+	l.replacements[checkUID] = replacement{grant: g.replacement, began: time.Now(), cause: got}
 	return g.replacement, true
+}
+
+// replacement is a check's request for a token in place of an old one.
+type replacement struct {
+	grant *grant
+	began time.Time
+	// cause is the answer to the old token.
+	cause answer
+}
+
+// pauseBefore returns how long the check's next request must wait, if it has the given cause.
+//
+// A server that restarts gives a 5xx, and may then refuse all earlier tokens. No attempt was
+// repeated after the 5xx, so the refusal gets its try at once. The opposite order waits twice as
+// long, so that a target with alternating answers causes no more requests than another.
+func (r replacement) pauseBefore(cause answer) time.Duration {
+	switch {
+	case r.cause.isServerError() == cause.isServerError():
+		return replaceEvery
+	case cause.isServerError():
+		return 2 * replaceEvery
+	}
+	return 0
 }
 
 // replaceIfPostponed makes the request for which the previous attempt at the target had no time. It
@@ -178,9 +225,11 @@ func (g *grant) replaceIfPostponed(a *attempt) *grant {
 }
 
 // exemptFromLimit is called for a replacement that has helped.
-func (g *grant) exemptFromLimit() {
+func (g *grant) exemptFromLimit(checkUID string) {
 	l := g.login
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.replacements = slices.DeleteFunc(l.replacements, func(r *grant) bool { return r == g })
+	if l.replacements[checkUID].grant == g {
+		delete(l.replacements, checkUID)
+	}
 }

@@ -56,34 +56,68 @@ func TestUsualRedirectNeedsNoNewToken(t *testing.T) {
 }
 
 func TestTokenThatDoesNotHelpIsRequestedOnceAMinute(t *testing.T) {
-	issuer := new(tokenIssuer)
-	c := issuer.check(t)
-	c.Timeout = patience
-	p := newNode(Config{}).Compile(check.HandlerHTTP, &c.Probe, c.secrets)
-	request := must(p.compileRequest(c.HTTP, p.env))
-	p.run = request.run
-	for minute := range int64(3) {
-		for i := range 15 {
-			target := must(check.ParseTarget(fmt.Sprint(c.target, "/closed", i%5)))
-			wantResult(t, p.Attempt(t.Context(), &target), "Login: got 401, want 2xx")
-		}
-		issuer.wantRequests(t, minute+2)
-		for _, g := range request.login.(*oauthLogin).replacements {
-			g.began = g.began.Add(-replaceEvery)
-		}
+	t.Parallel()
+	for _, statuses := range [][]int{{401}, {503}, {403, 404}, {200, 503}, {403, 503}, {503, 429, 404}, {200, 404}} {
+		t.Run(fmt.Sprint(statuses), func(t *testing.T) {
+			var status atomic.Int64
+			issuer := &tokenIssuer{refuse: func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }}
+			c := issuer.check(t)
+			c.Timeout = patience
+			p := newNode(Config{}).Compile(check.HandlerHTTP, &c.Probe, c.secrets)
+			request := must(p.compileRequest(c.HTTP, p.env))
+			p.run = request.run
+			probeForAMinute := func() {
+				for i := range 15 {
+					status.Store(int64(statuses[i%len(statuses)]))
+					p.Attempt(t.Context(), new(must(check.ParseTarget(fmt.Sprint(c.target, "/closed", i%5)))))
+				}
+				replacements := request.login.(*oauthLogin).replacements
+				for uid, r := range replacements {
+					r.began = r.began.Add(-replaceEvery)
+					replacements[uid] = r
+				}
+			}
+			probeForAMinute()
+			first := issuer.requests.Load()
+			if first > 3 {
+				t.Errorf("got %d token requests, want at most the first, one after a 5xx, and one after a refusal", first)
+			}
+			for minute := range int64(3) {
+				probeForAMinute()
+				issuer.wantRequests(t, first+minute+1)
+			}
+		})
 	}
 }
 
-func TestBrokenTargetDoesNotKeepAnotherFromANewToken(t *testing.T) {
+func TestBrokenCheckDoesNotKeepAnotherFromANewToken(t *testing.T) {
 	issuer := new(tokenIssuer)
 	attempt := issuer.check(t).compileForPaths(patience)
 	for range 5 {
-		wantResult(t, attempt(t.Context(), "/"), "ok: status 200")
-		wantResult(t, attempt(t.Context(), "/closed"), "Login: …")
-		wantResult(t, attempt(t.Context(), "/"), "ok: status 200")
+		wantResult(t, attempt(WithCheck(t.Context(), "healthy"), "/"), "ok: status 200")
+		wantResult(t, attempt(WithCheck(t.Context(), "broken"), "/closed"), "Login: …")
 		issuer.revoke()
 	}
 	issuer.wantRequests(t, 6)
+}
+
+func TestFlowIsNotRepeatedAfterAServerErrorOrWithoutAResponse(t *testing.T) {
+	t.Parallel()
+	for want, refuse := range map[string]http.HandlerFunc{
+		"Status: …":  respondsWith(502, ""),
+		"Refused: …": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+	} {
+		issuer := &tokenIssuer{refuse: refuse}
+		c := issuer.check(t)
+		c.HTTPSteps = []check.Step{{Name: "passes", URL: "/"}, {Name: "fails", URL: "/closed"}}
+		attempt := c.compile()
+		for range 3 {
+			wantResult(t, attempt(t.Context()), want)
+		}
+		if got := issuer.calls.Load(); got != 6 {
+			t.Errorf("%s: got %d requests at the target, want two for each attempt", want, got)
+		}
+	}
 }
 
 func TestServerErrorIsNotSentAgainButReplacesTheToken(t *testing.T) {
@@ -111,6 +145,30 @@ func TestServerThatRestartsWithoutItsTokensPassesAtOnce(t *testing.T) {
 	issuer.wantRequests(t, 2)
 	status.Store(403)
 	wantResult(t, attempt(t.Context()), "ok: status 200")
+}
+
+func TestServerThatRestartsWithItsTokenServerPassesAtOnce(t *testing.T) {
+	var restarts atomic.Bool
+	isServing := func(w http.ResponseWriter, _ *http.Request, _ int64) bool {
+		if restarts.Load() {
+			w.WriteHeader(http.StatusBadGateway)
+			return false
+		}
+		return true
+	}
+	issuer := &tokenIssuer{before: isServing, refuse: func(w http.ResponseWriter, r *http.Request) {
+		if isServing(w, r, 0) {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}}
+	attempt := issuer.check(t).compile()
+	for range 3 {
+		restarts.Store(false)
+		wantResult(t, attempt(t.Context()), "ok: status 200")
+		restarts.Store(true)
+		issuer.revoke()
+		wantResult(t, attempt(t.Context()), "Status: got 502, …")
+	}
 }
 
 func TestOldTokenStaysUntilANewOneHasCome(t *testing.T) {
