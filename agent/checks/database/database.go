@@ -85,7 +85,9 @@ type session interface {
 type Result struct {
 	// LoggedIn is true if the login has succeeded. An error of Run then belongs to the query.
 	LoggedIn bool
-	Table    Table
+	// SentQuery is true if the server has got Request.Query, which is not empty.
+	SentQuery bool
+	Table     Table
 }
 
 // Run logs in, runs the query and logs out. It reads at most 64 KiB. An error is a *ServerError, a
@@ -107,30 +109,22 @@ func Run(conn Conn, request Request) (Result, error) {
 	}
 	s.loggedIn = true
 	defer client.logOut()
-	table, err := runQuery(client, request.Query)
-	return Result{LoggedIn: true, Table: table}, s.cause(err)
-}
-
-// runQuery runs the user's query with its guard, or the default query if text is empty.
-func runQuery(client session, text string) (none Table, _ error) {
-	if text == "" {
-		result, err := client.query("")
-		if isUnknownCommand(err) {
-			return none, ErrNoDefaultQuery
+	result := Result{LoggedIn: true}
+	if request.Query != "" {
+		if err := client.guard(); err != nil {
+			if lacksGuard(client, err) {
+				return result, errNoGuard
+			}
+			return result, s.cause(err)
 		}
-		return result, err
+		result.SentQuery = true
 	}
-	if err := client.guard(); err != nil {
-		if lacksGuard(client, err) {
-			return none, errNoGuard
-		}
-		return none, err
+	table, err := client.query(request.Query)
+	if request.Query == "" && isUnknownCommand(err) {
+		return result, ErrNoDefaultQuery
 	}
-	result, err := client.query(text)
-	if response, isResponse := errors.AsType[*ServerError](err); isResponse {
-		response.Refused = RefusedRequest
-	}
-	return result, err
+	result.Table = table
+	return result, s.cause(err)
 }
 
 // lacksGuard reports whether the guard has failed on a server that works. A server that serves no

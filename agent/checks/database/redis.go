@@ -99,7 +99,16 @@ func (r *redisSession) logIn() (err error) {
 	err = r.ping()
 	// A new connection uses the database 0. Selecting it would need another permission.
 	if err == nil && cmp.Or(r.request.Database, "0") != "0" {
-		_, err = r.do("SELECT", r.request.Database)
+		return r.selectDatabase()
+	}
+	return err
+}
+
+func (r *redisSession) selectDatabase() error {
+	_, err := r.do("SELECT", r.request.Database)
+	// twemproxy has no databases, and closes the connection after each command that it lacks.
+	if errors.Is(err, io.EOF) {
+		return &ServerError{Meaning: "the server closes the connection after SELECT", Refused: RefusedRequest}
 	}
 	return err
 }

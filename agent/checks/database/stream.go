@@ -59,7 +59,7 @@ func (s *stream) tooLarge() error {
 
 // cause returns the error that explains a driver's error best. It returns nil if err is nil.
 func (s *stream) cause(err error) error {
-	if err == nil || isServerError(err) || errors.Is(err, errNoGuard) {
+	if err == nil || isServerError(err) {
 		return err
 	}
 	return cmp.Or(s.err, err)

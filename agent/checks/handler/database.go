@@ -44,6 +44,8 @@ func compileDatabase(p *Probe) (runFunc, error) {
 		case errors.Is(err, database.ErrNoDefaultQuery) && !hasAssertion:
 			a.passed = err.Error()
 			return nil
+		case result.SentQuery:
+			return a.explainUserQuery(err)
 		case result.LoggedIn:
 			return a.explainDatabase("query", err)
 		}
@@ -116,6 +118,19 @@ func (a *attempt) judgeFirstValue(table database.Table, want string) error {
 		return failure(check.ReasonContent, "the result is empty or null, want %.100q", want)
 	}
 	return failure(check.ReasonContent, "the first value is not %.100q%s", want, a.evidence(fmt.Sprintf("it is %.200q", first.Text)))
+}
+
+// explainUserQuery is like explainDatabase, for an error after database.query was sent. Any failure
+// may then be the query's fault: a slow one times out, and a proxy may close the connection after a
+// command that it lacks.
+func (a *attempt) explainUserQuery(err error) *problem {
+	p := a.explainDatabase("query", err)
+	// The login has succeeded. MySQL also reports a view without its definer as a wrong password.
+	if p.reason == check.ReasonLogin {
+		p.reason = check.ReasonStatus
+	}
+	a.result.QueryError = !p.IsLocal()
+	return p
 }
 
 // explainDatabase turns an error of database.Run into a problem. phase begins the message.

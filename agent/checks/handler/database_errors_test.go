@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -37,6 +38,28 @@ func TestAnyErrorOfSQLServerFailsAndShowsItsCode(t *testing.T) {
 	}
 	for _, code := range []string{"08P01", "0A000", "22012", "42501", "58030", "XX000"} {
 		wantFailures("postgres", postgresLogin, postgresGuard, postgresRefusal(code, 'I'), code)
+	}
+}
+
+func TestTimeoutIsAQueryErrorOnlyAfterTheUsersQuery(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		scheme, script, query string
+		isQueryError          bool
+	}{
+		{"postgres", postgresLogin + postgresGuard, "SELECT 2", true},
+		{"mysql", mysqlLogin + mysqlGuard, "SELECT 2", true},
+		{"redis", redisLogin, "DBSIZE", true},
+		{"postgres", postgresLogin, "SELECT 2", false},
+		{"redis", redisLogin, "", false},
+	} {
+		c := withLogin(scripted(t, tc.scheme, tc.script).target, markedPassword).querying(tc.query)
+		c.Timeout = 100 * time.Millisecond
+		// On a busy machine, an attempt can time out before its query.
+		waitFor(t, fmt.Sprintf("QueryError %t for %s %q", tc.isQueryError, tc.scheme, tc.query), func() bool {
+			r := c.run()
+			return fits(r, "Timeout: query: …") && r.QueryError == tc.isQueryError
+		})
 	}
 }
 

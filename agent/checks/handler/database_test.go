@@ -547,13 +547,16 @@ func TestRedisThatLacksACommandIsNotDown(t *testing.T) {
 	}
 }
 
-// twemproxy 0.5.0 responds to AUTH and PING itself, and gives its errors the general code ERR.
+// twemproxy 0.5.0 responds to AUTH and PING itself, and gives its errors the general code ERR. It
+// closes the connection after a command that it lacks.
 func TestTwemproxyWithoutBackendIsDown(t *testing.T) {
 	t.Parallel()
 	backend := databasetest.Redis(t, nil)
 	c := withLogin("redis://"+databasetest.Twemproxy(t, backend).Address, databasetest.Password)
 	c.want(t, queryPasses)
 	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (ERR)")
+	c.querying("DBSIZE").wantQueryError(t, "Refused: query: …")
+	withLogin(c.target+"/1", databasetest.Password).wantQueryError(t, "Status: login: the server closes the connection after SELECT")
 	backend.Stop()
 	c.await(t, "Status: query: the proxy can't reach its backend (ERR)")
 	c.wantOutage(t, "Status: …")
