@@ -294,7 +294,7 @@ func TestACoordinatorNamesItsReceiversAfterASimultaneousFirstStart(t *testing.T)
 
 func TestURLWithAFlawStopsAStartOnlyIfItIsNew(t *testing.T) {
 	t.Parallel()
-	const flawed = "http://127.0.0.1:1/s3cret#s3cret"
+	const flawed = "generic+http://127.0.0.1:1/s3cret#s3cret"
 	wantFlaw := func(what string, got any) {
 		t.Helper()
 		if text := fmt.Sprint(got); !strings.Contains(text, "has no effect") || strings.Contains(text, "s3cret") {
@@ -307,7 +307,7 @@ func TestURLWithAFlawStopsAStartOnlyIfItIsNew(t *testing.T) {
 	cfg := Config{
 		Name: "b", DataDir: t.TempDir(), Listen: anyPort, HTTPListen: anyPort, GossipListen: anyPort, Settings: DefaultSettings(), Log: a.log,
 	}
-	cfg.Alerts.Webhooks = []string{flawed}
+	cfg.Alerts.Chats = []string{flawed}
 	_, err := New(cfg)
 	wantFlaw("a new cluster", err)
 
@@ -324,7 +324,7 @@ func TestURLWithAFlawStopsAStartOnlyIfItIsNew(t *testing.T) {
 	wantFlaw("a restart", restarted.storeSettingsAsAtStart(t))
 
 	err = a.updateSettings(t.Context(), func(stored *storedSettings) error {
-		stored.receivers.Use(receiver.NewSetting(receiver.Webhook, flawed))
+		stored.receivers.Use(receiver.NewSetting(receiver.Notify, flawed))
 		return nil
 	})
 	if err != nil {

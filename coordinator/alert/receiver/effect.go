@@ -22,19 +22,16 @@ import (
 // Parse accepts a URL with a flaw, because a cluster may have stored it.
 func (s Setting) Flaw() string {
 	parsed, err := Parse(s.Kind, s.Text())
-	if err != nil {
+	// The URLs of the other kinds are requested as they are, without the library.
+	if err != nil || s.Kind != Notify {
 		return ""
 	}
 	r := parsed[0]
-	if s.Kind != Notify {
-		// Such a URL is requested as it is.
-		if r.url.Fragment != "" {
-			return `the text after "#" has no effect: remove it, or escape the "#" as %23`
-		}
-		return ""
-	}
 	t := newTrial(services[r.Service], *r.url)
-	part := t.ignoredParameter()
+	part := t.repeatedParameter()
+	if part == "" {
+		part = t.ignoredParameter()
+	}
 	if part == "" {
 		part = t.ignoredComponent()
 	}
@@ -109,7 +106,10 @@ func (t trial) ignoredComponent() string {
 		}
 		variants := []string{""}
 		for _, at := range word.FindAllStringIndex(c.text, -1) {
-			variants = append(variants, alter(c.text[:at[1]])+c.text[at[1]:])
+			// A placeholder may also be a prefix, as in Slack's "hook-TOKEN".
+			if head := c.text[:at[1]]; !slices.Contains(placeholders, head) {
+				variants = append(variants, alter(head)+c.text[at[1]:])
+			}
 		}
 		for _, variant := range variants {
 			changed := t.url
@@ -131,11 +131,29 @@ func alter(text string) string {
 	return rest + "0"
 }
 
+// repeatedParameter names a parameter that gives a field a second value, or returns "". The library
+// may pick one of the values at random, so dry runs can't judge such a URL.
+func (t trial) repeatedParameter() string {
+	valueOfField := map[string]string{}
+	for pair := range strings.SplitSeq(t.url.RawQuery, "&") {
+		key, value, _ := strings.Cut(pair, "=")
+		key, _ = url.QueryUnescape(key) // an invalid key names no field
+		field := t.fieldOf(key)
+		if field == nil {
+			continue
+		}
+		if earlier, found := valueOfField[field.Name]; found && earlier != value {
+			return fmt.Sprintf("the repeated parameter %q", key)
+		}
+		valueOfField[field.Name] = value
+	}
+	return ""
+}
+
 // ignoredParameter names a parameter without effect, or returns "". An unknown name may be a part
 // of a secret, so it gives only the position of that parameter.
 func (t trial) ignoredParameter() string {
 	pairs := strings.Split(t.url.RawQuery, "&")
-	valueOfField := map[string]string{}
 	for i, pair := range pairs {
 		// The library drops a pair that can't be unescaped, and ignoresPair notices that.
 		key, value, _ := strings.Cut(pair, "=")
@@ -147,11 +165,6 @@ func (t trial) ignoredParameter() string {
 			}
 			continue
 		}
-		// If a field is set under two names, the library picks one at random.
-		if earlier, found := valueOfField[field.Name]; found && earlier != value {
-			return fmt.Sprintf("the repeated parameter %q", key)
-		}
-		valueOfField[field.Name] = value
 		if value != "" && t.ignoresField(field, pairs, pair) {
 			return fmt.Sprintf("the parameter %q", key)
 		}

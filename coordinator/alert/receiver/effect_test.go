@@ -99,6 +99,11 @@ func TestEachPartOfAURLReachesTheServerOrIsAFlaw(t *testing.T) {
 					flaw := NewSetting(s.kind, text).Flaw()
 					arrives := strings.Contains(randomID.ReplaceAllString(n.transcript(receivers), ""), mark)
 					works := arrives && !replacesOtherPart.MatchString(text)
+					// A plain HTTP URL is requested as by any client, which never sends the
+					// fragment.
+					if s.kind != Notify && strings.HasSuffix(text, "#"+mark) {
+						works = true
+					}
 					if works != (flaw == "") || strings.Contains(flaw, mark) || strings.Contains(flaw, secret) {
 						t.Errorf("%s: the mark arrives: %v, and the flaw is %q", text, arrives, flaw)
 					}
@@ -129,7 +134,8 @@ func TestFlawNamesThePartWithoutEffect(t *testing.T) {
 		"pushover://:t@u?priority=2":              "priority",
 		"discord://t@1/raw":                       "path",
 		"discord://t@1?colorError=0xff0000":       "colorError",
-		chat + "&channels=2":                      `parameter "cha`,
+		chat + "&channels=2":                      `repeated parameter "channels"`,
+		mail + "&encryption=None":                 "encryption",
 		chat + "&parsemode=Markdown":              "parsemode",
 		mail + "&auth=None":                       "the user",
 		mail + "&timeout=5s":                      "timeout",
@@ -144,6 +150,8 @@ func TestFlawNamesThePartWithoutEffect(t *testing.T) {
 		"ntfy://:t@a/t?scheme=https&priority=5", "ntfy://a/t?scheme=http&disabletls=yes", "pushover://shoutrrr:t@u/?priority=1",
 		"generic+http://[::1]:80/ü?disabletls=yes&contenttype=text/plain&method=POST&a=1&a=2&b", "rocketchat://a/i/t/#ops",
 		"slack://bot@" + strings.ReplaceAll(token, "-", "/"), "gotify://a/A12345678901234?priority=8",
+		"slack://hook-" + token + "@webhook", mail + "&encryption=ExplicitTLS", "smtp://a/?from=m@a&to=o@a&encryption=None",
+		"smtp://u:p@localhost/?from=m@a&to=o@a&encryption=None",
 	} {
 		mustParse(t, Notify, text)
 		if flaw := NewSetting(Notify, text).Flaw(); flaw != "" {

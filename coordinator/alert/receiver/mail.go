@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 
 	mailurl "github.com/nicholas-fedor/shoutrrr/pkg/services/email/smtp"
@@ -63,6 +64,7 @@ func (d *delivery) sendMail() error {
 	}
 	server := net.JoinHostPort(c.Host, fmt.Sprint(c.Port))
 	d.server = "http://" + server
+	applyEncryption(c, &d.url)
 	if d.dry {
 		clearUnused(c)
 		return errNotSent
@@ -80,12 +82,32 @@ func (d *delivery) sendMail() error {
 	return submit(client, c, d.note)
 }
 
+var startTLSParameter = regexp.MustCompile(`(?i)(^|&)(use)?starttls=`)
+
+// applyEncryption lets the parameter "encryption" decide about STARTTLS. If the value None
+// contradicts another part of the URL, the mail stays encrypted.
+func applyEncryption(c *mailurl.Config, u *url.URL) {
+	if c.Encryption == mailurl.EncExplicitTLS {
+		c.RequireStartTLS = true
+	}
+	// Without TLS, go-mail sends a plain password only to these hosts.
+	isLocal := slices.Contains([]string{"localhost", "127.0.0.1", "::1"}, c.Host)
+	loginNeedsTLS := c.Auth != mailurl.AuthTypes.None && !isLocal
+	configuresTLS := c.RequireStartTLS || c.SkipTLSVerify || startTLSParameter.MatchString(u.RawQuery)
+	if c.Encryption == mailurl.EncNone && !loginNeedsTLS && !configuresTLS {
+		c.UseStartTLS = false
+	}
+}
+
 // clearUnused clears the settings that sendMail does not apply; see service.comparesConfig.
 func clearUnused(c *mailurl.Config) {
 	c.UseHTML = false
 	c.Timeout = 0
 	if c.Auth == mailurl.AuthTypes.None {
 		c.Username, c.Password = "", ""
+	}
+	if c.UseStartTLS && c.Encryption == mailurl.EncNone {
+		c.Encryption = mailurl.EncAuto
 	}
 	if !c.UseStartTLS && !hasImplicitTLS(c) {
 		c.RequireStartTLS = false

@@ -82,6 +82,7 @@ func (c *upgradingConn) Write(p []byte) (int, error) {
 	return written, err
 }
 
+// In shoutrrr 0.18.0, "encryption" decides only about implicit TLS (smtp_encmethod.go).
 func TestMailIsEncryptedAsItsURLSays(t *testing.T) {
 	untrusted := httptest.NewTLSServer(nil)
 	untrusted.Close()
@@ -92,7 +93,12 @@ func TestMailIsEncryptedAsItsURLSays(t *testing.T) {
 		{"plain", "a/?", true},
 		{"plain", "a/?requirestarttls=yes", false},
 		{"plain", "user:password@a/?", false},
+		{"plain", "a/?encryption=ExplicitTLS", false},
 		{"STARTTLS", "a/?", false},
+		{"STARTTLS", "a/?encryption=ExplicitTLS&skiptlsverify=yes", true},
+		{"STARTTLS", "a/?encryption=None", true},
+		{"STARTTLS", "a/?encryption=None&useStartTLS=yes", false},
+		{"STARTTLS", "user:password@a/?encryption=None&skiptlsverify=yes", true},
 		{"STARTTLS", "a/?starttls=no", true},
 		{"STARTTLS", "user:password@a/?skiptlsverify=yes", true},
 		{"TLS", "a:465/?", false},
