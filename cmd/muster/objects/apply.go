@@ -263,8 +263,8 @@ func readLive(ctx context.Context, x object.Manifest, c *object.Client) (kind.Me
 	if err != nil || x.Kind != kind.Endpoints {
 		return live.Object, err
 	}
-	// Endpoints that the coordinator computes show the metadata of their Service. That metadata
-	// must not get into the write.
+	// Endpoints that the coordinator computes may show the metadata of their Service. That
+	// metadata must not get into the write.
 	service, err := kind.Service.Call(ctx, c, kind.Get, req)
 	if status.Code(err) == codes.NotFound {
 		return live.Object, nil

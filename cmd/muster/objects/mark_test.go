@@ -110,6 +110,18 @@ func TestEndpointsGetNoMetadataFromTheirService(t *testing.T) {
 	r.want(r.run("get", "endpoints/x", "-o", "yaml"), 0, "!note")
 }
 
+func TestEndpointsThatTheirServiceOverridesArePruned(t *testing.T) {
+	for _, service := range []string{
+		oursWith("Service", "x", "spec: {selector: {app: x}, ports: [{port: 80}]}"),
+		ours("Service", "x, annotations: {muster.dev/check: stays}"),
+	} {
+		r := newRepository(t)
+		r.applyElsewhere(service, ours("Endpoints", "x"))
+		r.write("x.yaml", service)
+		r.want(r.sync("apply"), 0, "endpoints/x pruned")
+	}
+}
+
 func TestDiffShowsNoValueOfASecret(t *testing.T) {
 	r := newRepository(t)
 	secret := func(name, value string) string {

@@ -83,6 +83,7 @@ type label struct{ namespace, key, value string }
 type entry struct {
 	service    *spec.Service      // nil if only an Endpoints object exists
 	manual     *spec.Endpoints    // written by a user or derived from a check; nil if the Service has a selector
+	stored     *spec.Endpoints    // written by a user, even if a selector or a check overrides it; or nil
 	route      *spec.ServiceRoute // cached result of Table.Route; reset to nil when the endpoints change
 	indexLabel label              // the key of this entry in Table.selecting
 	members    map[string]backend // by the pod's name
@@ -346,7 +347,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		}
 		return
 	}
-	e := &entry{service: s, manual: manual, revision: max(revision, changed)}
+	e := &entry{service: s, manual: manual, stored: manual, revision: max(revision, changed)}
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
 	if s != nil && s.Annotations[spec.AnnotationCheck] != "" {
@@ -477,6 +478,10 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 		slices.SortFunc(out.Endpoints, func(a, b spec.Endpoint) int { return cmp.Or(cmp.Compare(a.IP, b.IP), cmp.Compare(a.Pod, b.Pod)) })
 	default:
 		return out, false
+	}
+	// An overridden object still exists. Clients need its metadata to find and delete it.
+	if e.stored != nil {
+		out.Meta = e.stored.Meta
 	}
 	out.Revision = e.revision
 	return out, true
