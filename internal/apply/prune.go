@@ -14,6 +14,8 @@ import (
 type Object struct {
 	Kind  *kind.Kind
 	Value kind.Message
+	// revision is set only in a result of RolledBack.
+	revision int64
 }
 
 // Ref returns TYPE/NAME, such as "check/shop".
@@ -42,6 +44,8 @@ type Facts struct {
 	// Live has the stored objects of the whole cluster. In a dry run, it lacks the changes from
 	// Selected.
 	Live []Object
+	// Rollbacks has each workload of MayRollBack, once for each revision; see Object.RolledBack.
+	Rollbacks []Object
 }
 
 // Plan says what happens to the marked objects that have left the manifests.
@@ -156,7 +160,7 @@ func (f Facts) leftovers() (found []Object) {
 }
 
 // remaining returns the objects that exist in f.Namespaces after the writes and the given
-// deletions.
+// deletions, followed by their rollbacks.
 func (f Facts) remaining(deleted []Object) []Object {
 	// ending has the UIDs of the objects that are about to go. An object goes with its owner.
 	ending := map[string]bool{}
@@ -184,10 +188,15 @@ func (f Facts) remaining(deleted []Object) []Object {
 			objects = append(objects, x)
 		}
 	}
+	for _, x := range f.Rollbacks {
+		if !ending[x.Value.GetMeta().GetUid()] {
+			objects = append(objects, x)
+		}
+	}
 	return objects
 }
 
-// firstUsers maps each object that the given objects use to TYPE/NAME of its first user.
+// firstUsers maps each object that the given objects use to a description of its first user.
 func firstUsers(objects []Object) (map[id]string, error) {
 	users := map[id]string{}
 	for _, x := range slices.Backward(objects) {
@@ -195,8 +204,12 @@ func firstUsers(objects []Object) (map[id]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("find the objects that %s uses: %w", x.Ref(), err)
 		}
+		user := x.Ref()
+		if x.revision != 0 {
+			user += fmt.Sprint(" has no ready pod, and its revision ", x.revision)
+		}
 		for _, name := range usedBy(value) {
-			users[id{x.namespace(), name}] = x.Ref()
+			users[id{x.namespace(), name}] = user
 		}
 	}
 	return users, nil

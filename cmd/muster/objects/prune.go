@@ -38,9 +38,14 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 	if err != nil {
 		return refuse("a list has failed: " + apicall.Explain(err))
 	}
-	plan, err := apply.Prune(apply.Facts{
+	facts := apply.Facts{
 		Selector: in.selector, Selected: valuesOf(in.Objects), Unselected: valuesOf(in.unselected), Namespaces: in.namespaces(), Live: live,
-	})
+	}
+	facts.Rollbacks, err = listRollbacks(ctx, c, facts.MayRollBack())
+	if err != nil {
+		return refuse("a list of revisions has failed: " + apicall.Explain(err))
+	}
+	plan, err := apply.Prune(facts)
 	if err != nil {
 		return refuse("of an error: " + err.Error())
 	}
@@ -92,6 +97,21 @@ func listLive(ctx context.Context, o *command.Options, c *object.Client) (live [
 		}
 	}
 	return live, nil
+}
+
+// listRollbacks returns apply.Facts.Rollbacks. A workload that was just deleted has none.
+func listRollbacks(ctx context.Context, c *object.Client, workloads []apply.Object) (all []apply.Object, _ error) {
+	for _, x := range workloads {
+		meta := x.Value.GetMeta()
+		revisions, err := object.Revisions(ctx, c, object.Ref{Kind: x.Kind, Namespace: meta.GetNamespace(), Name: meta.GetName()})
+		if err != nil && status.Code(err) != codes.NotFound {
+			return nil, err
+		}
+		for _, revision := range revisions {
+			all = append(all, x.RolledBack(revision))
+		}
+	}
+	return all, nil
 }
 
 // prune deletes the objects of the plan, and prints the results. It does not wait until pods have

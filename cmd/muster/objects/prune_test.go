@@ -358,6 +358,36 @@ func TestATerminatingPodStillUsesItsSecret(t *testing.T) {
 	r.want(r.sync("apply"), 0, "secret/key: warning: not pruned, because pod/old uses it")
 }
 
+func TestAWorkloadWithoutAReadyPodKeepsWhatItsRevisionsUse(t *testing.T) {
+	const kept, pruned = "because deployment/site has no ready pod, and its revision 1 uses it", "secret/key pruned"
+	for _, c := range []struct {
+		replicas      int32
+		paused, ready bool
+		want          string
+	}{
+		{replicas: 1, want: kept},
+		{replicas: 1, ready: true, want: pruned},
+		{replicas: 0, want: pruned},
+		{replicas: 0, paused: true, want: kept},
+	} {
+		r := newRepository(t)
+		r.applyElsewhere(ours("Secret", "key"))
+		site := siteDeployment()
+		site.Spec.Replicas = &c.replicas
+		site.Spec.Paused = c.paused
+		site.Spec.Template.Spec.ImagePullSecrets = []string{"key"}
+		r.cluster.setDeployment(site)
+		r.cluster.addRevision(1, "one", "")
+		r.cluster.editSite(func(d *musterv1.Deployment) { d.Spec.Template.Spec.ImagePullSecrets = nil })
+		r.cluster.addRevision(2, "two", "")
+		pod := webPod("new", "n1", c.ready)
+		pod.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "uid-site"}
+		r.cluster.setNode(readyNode())
+		r.cluster.setPod(pod)
+		r.want(r.sync("apply"), 0, c.want)
+	}
+}
+
 func TestDiffJudgesTheUseOfASecretByTheManifests(t *testing.T) {
 	r := newRepository(t)
 	r.applyElsewhere(ours("Secret", "key"))

@@ -247,14 +247,7 @@ func rolloutStatus(ctx context.Context, o *command.Options, c *object.Client, t 
 }
 
 func revisionsOf(ctx context.Context, c *object.Client, t object.Ref) ([]*musterv1.ControllerRevision, error) {
-	var req proto.Message = &musterv1.ListDeploymentRevisionsRequest{Namespace: t.Namespace, Name: t.Name}
-	switch t.Kind {
-	case kind.StatefulSet:
-		req = &musterv1.ListStatefulSetRevisionsRequest{Namespace: t.Namespace, Name: t.Name}
-	case kind.DaemonSet:
-		req = &musterv1.ListDaemonSetRevisionsRequest{Namespace: t.Namespace, Name: t.Name}
-	}
-	all, _, err := object.ListPages[*musterv1.ControllerRevision](ctx, c, req)
+	all, err := object.Revisions(ctx, c, t)
 	if err != nil {
 		return nil, t.WrapNotFound(err)
 	}

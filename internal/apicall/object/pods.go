@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -35,6 +37,19 @@ func WorkloadPods(ctx context.Context, c *Client, w kind.Message) ([]*musterv1.P
 	}
 	pods, _, err := ListPods(ctx, c, req)
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool { return !slices.Contains(owners, p.GetMeta().GetOwner().GetUid()) }), err
+}
+
+// Revisions returns the revisions of a Deployment, a StatefulSet or a DaemonSet, oldest first.
+func Revisions(ctx context.Context, c *Client, t Ref) ([]*musterv1.ControllerRevision, error) {
+	var req proto.Message = &musterv1.ListDeploymentRevisionsRequest{Namespace: t.Namespace, Name: t.Name}
+	switch t.Kind {
+	case kind.StatefulSet:
+		req = &musterv1.ListStatefulSetRevisionsRequest{Namespace: t.Namespace, Name: t.Name}
+	case kind.DaemonSet:
+		req = &musterv1.ListDaemonSetRevisionsRequest{Namespace: t.Namespace, Name: t.Name}
+	}
+	all, _, err := ListPages[*musterv1.ControllerRevision](ctx, c, req)
+	return all, err
 }
 
 // WorkloadState describes in one line what a workload is waiting for. If a Job or a CronJob is not
