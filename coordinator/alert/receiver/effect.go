@@ -22,11 +22,17 @@ import (
 // Parse accepts a URL with a flaw, because a cluster may have stored it.
 func (s Setting) Flaw() string {
 	parsed, err := Parse(s.Kind, s.Text())
-	// The URLs of the other kinds are requested as they are, without the library.
-	if err != nil || s.Kind != Notify {
+	if err != nil {
 		return ""
 	}
 	r := parsed[0]
+	if s.Kind != Notify {
+		// Such a URL is requested as it is. But a "#" in a token cuts that token short.
+		if r.url.Fragment != "" {
+			return `the text after "#" has no effect: remove it, or escape the "#" as %23`
+		}
+		return ""
+	}
 	t := newTrial(services[r.Service], *r.url)
 	part := t.repeatedParameter()
 	if part == "" {

@@ -99,11 +99,6 @@ func TestEachPartOfAURLReachesTheServerOrIsAFlaw(t *testing.T) {
 					flaw := NewSetting(s.kind, text).Flaw()
 					arrives := strings.Contains(randomID.ReplaceAllString(n.transcript(receivers), ""), mark)
 					works := arrives && !replacesOtherPart.MatchString(text)
-					// A plain HTTP URL is requested as by any client, which never sends the
-					// fragment.
-					if s.kind != Notify && strings.HasSuffix(text, "#"+mark) {
-						works = true
-					}
 					if works != (flaw == "") || strings.Contains(flaw, mark) || strings.Contains(flaw, secret) {
 						t.Errorf("%s: the mark arrives: %v, and the flaw is %q", text, arrives, flaw)
 					}
