@@ -194,6 +194,8 @@ type Judgment struct {
 	Violation string
 	// Seen describes the part of the document that failed, and may be long.
 	Seen string
+	// MissingPath is the assertion's path, if the failure is that the document lacks it.
+	MissingPath string
 	// Undecided is true if the result depends on the unknown items of a [Partial].
 	Undecided bool
 }
@@ -255,7 +257,7 @@ func (a *Assertion) judgeValue(value any, budget Budget) Judgment {
 	switch {
 	case isMissing(value) && mayBeMissing:
 	case isMissing(value):
-		return Judgment{Violation: "the JSON body has no " + subject, Seen: "found only " + Text(value.(missing).parent)}
+		return Judgment{Violation: "the JSON body has no " + subject, Seen: "found only " + Text(value.(missing).parent), MissingPath: subject}
 	case isUnread(value):
 		return Judgment{Undecided: a.spec.Absent || a.spec.Compares() || value.(unread).mayEndEarly}
 	case a.spec.Absent:

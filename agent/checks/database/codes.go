@@ -77,8 +77,8 @@ var (
 	writes        = condition{meaning: "the query writes, but the transaction is read-only"}
 	otherOwner    = condition{meaning: "another node of the cluster has the key"}
 	wrongPassword = condition{"the user or the password is wrong", RefusedCredentials}
-	noPassword    = condition{"the server asks for a password: set database.password", RefusedCredentials}
-	needsTLS      = condition{"the server requires TLS: set database.tls", RefusedCredentials}
+	noPassword    = condition{"set database.password, because the server asks for a password", RefusedCredentials}
+	needsTLS      = condition{"set database.tls, because the server requires TLS", RefusedCredentials}
 	expired       = condition{"the password has expired", RefusedCredentials}
 	locked        = condition{"the account is locked", RefusedCredentials}
 	noDatabase    = condition{"the database does not exist", RefusedRequest}

@@ -128,6 +128,9 @@ func (t Table) First() (Value, error) {
 	return t.rows[0][0], nil
 }
 
+// IsEmpty reports whether the result has no rows.
+func (t Table) IsEmpty() bool { return len(t.rows) == 0 && !t.incomplete }
+
 // Document returns {"rows": [{COLUMN: VALUE}]} for a request with AllRows. Beyond a limit, the list
 // is a jsonassert.Partial. Document returns a Limitation if two columns have the same name, because
 // an assertion could then judge the wrong one.

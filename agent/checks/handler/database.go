@@ -100,11 +100,28 @@ func (a *attempt) judgeTable(table database.Table, equals *string, assertions []
 		return a.explainDatabase("query", err)
 	}
 	a.passed = "the result satisfies all assertions"
-	err = a.judgeJSON(assertions, document)
-	if errors.Is(err, errUndecided) {
+	judgment := a.judgeJSON(assertions, document)
+	switch {
+	case judgment.Undecided:
 		return a.explainDatabase("query", database.ErrIncomplete)
+	case judgment.MissingPath != "":
+		return a.explainMissing(table, judgment)
 	}
-	return err
+	return a.failureOf(judgment)
+}
+
+// explainMissing returns the failure for a path that a result lacks. The names of the columns come
+// from the server, so only the evidence may have them.
+func (a *attempt) explainMissing(table database.Table, judgment jsonassert.Judgment) error {
+	path := judgment.MissingPath
+	if table.IsEmpty() {
+		return failure(check.ReasonContent, "the result has no rows, and so no %s", path)
+	}
+	hint := ""
+	if a.target.URL.Scheme == check.SchemePostgres && path != strings.ToLower(path) {
+		hint = " (PostgreSQL turns unquoted names into lower case)"
+	}
+	return failure(check.ReasonContent, "the result has rows, but no %s%s%s", path, hint, a.evidence(judgment.Seen))
 }
 
 func (a *attempt) judgeFirstValue(table database.Table, want string) error {
@@ -138,7 +155,9 @@ func (a *attempt) explainDatabase(phase string, err error) *problem {
 	response, isResponse := errors.AsType[*database.ServerError](err)
 	switch {
 	case isResponse && response.Refused == database.RefusedCredentials:
-		return failure(check.ReasonLogin, "%s: %v%s", phase, response, a.evidence(response.Text))
+		// The reason already names the phase "login".
+		prefix := strings.TrimPrefix(phase+": ", "login: ")
+		return failure(check.ReasonLogin, "%s%v%s", prefix, response, a.evidence(response.Text))
 	case isResponse:
 		a.result.QueryError = response.Refused == database.RefusedRequest
 		return failure(check.ReasonStatus, "%s: %v%s", phase, response, a.evidence(response.Text))

@@ -224,7 +224,7 @@ func TestDatabaseIgnoresEnvironmentAndFiles(t *testing.T) {
 	}
 	t.Setenv("HOME", home)
 	t.Setenv("PGHOST", home)
-	scripted(t, "postgres", postgresMessages(&pgproto3.AuthenticationMD5Password{})).want(t, "Login: login: the server asks for a password…")
+	scripted(t, "postgres", postgresMessages(&pgproto3.AuthenticationMD5Password{})).want(t, "Login: set database.password, because …")
 	for scheme, script := range map[string]string{
 		"postgres": postgresLogin + postgresLogin, "mysql": mysqlLogin + mysqlPacket(1, mysqlOK), "redis": redisLogin + "$-1\r\n",
 	} {
@@ -248,7 +248,7 @@ func TestDatabaseWithPasswordShowsNoTextOfServer(t *testing.T) {
 		{"mysql", mysqlGreeting + mysqlPacket(2, "\xfe"+markedPassword+"\x00") + mysqlPacket(4, "\xff\x15\x04"),
 			"errored: login: muster lacks the login method that the server asks for"},
 		{"redis", redisLogin + "-" + markedPassword + "\r\n", unknown},
-		{"redis", "-WRONGPASS " + markedPassword + "\r\n", "Login: login: the user or the password is wrong (WRONGPASS)"},
+		{"redis", "-WRONGPASS " + markedPassword + "\r\n", "Login: the user or the password is wrong (WRONGPASS)"},
 	} {
 		c, _ := recorded(t, tc.scheme, tc.script)
 		c.querying("", "1").want(t, tc.want)

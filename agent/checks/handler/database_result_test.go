@@ -47,7 +47,7 @@ func wantDocuments(t *testing.T, c testCheck) {
 	}
 	empty := c.querying("SELECT id FROM orders WHERE id = 0")
 	empty.asserting(countIs("0")).want(t, resultHolds)
-	empty.asserting(valueIs(".rows[*].id", "0")).want(t, "Content: the JSON body has no .rows[*].id")
+	empty.asserting(valueIs(".rows[*].id", "0")).want(t, "Content: the result has no rows, and so no .rows[*].id")
 	twins := c.querying("SELECT 1 AS a, 2 AS a", "1")
 	twins.want(t, `ok: the first value is "1"`)
 	twins.asserting(valueIs(".rows[0].a", "1")).want(t, "errored: query: two columns have the same name…")
@@ -84,7 +84,7 @@ func TestReplicaFailsOnceItsSQLThreadStops(t *testing.T) {
 		valueIs(".rows[0].Slave_SQL_Running", "Yes"), check.JSONAssertion{Path: ".rows[0].Seconds_Behind_Master", LessThan: new("600")})
 	variable := c.querying("SHOW STATUS LIKE 'Slave_running'").asserting(valueIs(".rows[0].Value", "ON"))
 	filter := c.querying("SHOW GLOBAL STATUS").asserting(valueIs(`.rows[?(@.Variable_name=="Slave_running")].Value`, "ON"))
-	status.want(t, "Content: the JSON body has no .rows[0].Slave_SQL_Running")
+	status.want(t, "Content: the result has no rows, and so no .rows[0].Slave_SQL_Running")
 
 	replica.Admin("CHANGE MASTER TO master_host = '127.0.0.1', master_user = 'copier', master_port = " + primary.Port + "; START REPLICA")
 	for _, c := range []testCheck{status, variable, filter} {
@@ -113,4 +113,22 @@ func TestRowMustFitItsColumns(t *testing.T) {
 	t.Parallel()
 	scripted(t, "postgres", postgresLogin, postgresColumn("a"), postgresMessages(&pgproto3.DataRow{})).
 		want(t, "Content: query: invalid data: a row does not fit its columns")
+}
+
+func TestMissingPathOfAResultIsExplained(t *testing.T) {
+	t.Parallel()
+	head := postgresLogin + postgresColumn("pending")
+	row := postgresMessages(&pgproto3.DataRow{Values: [][]byte{{'1'}}})
+	for _, tc := range []struct{ rows, path, want string }{
+		{"", ".rows[0].pending", "no rows, and so no .rows[0].pending"},
+		{row, ".rows[0].waiting", "rows, but no .rows[0].waiting"},
+		{row, ".rows[0].Pending", "rows, but no .rows[0].Pending (PostgreSQL turns unquoted names into lower case)"},
+	} {
+		c, _ := recorded(t, "postgres", head, tc.rows, postgresLogin)
+		c.asserting(valueIs(tc.path, "1")).want(t, "Content: the result has "+tc.want)
+	}
+	open := scripted(t, "postgres", head, row, postgresLogin)
+	open.Database = &check.Database{}
+	open.asserting(valueIs(".rows[0].waiting", "1")).
+		want(t, `Content: the result has rows, but no .rows[0].waiting: found only {"pending":"1"}`)
 }

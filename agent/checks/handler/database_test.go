@@ -214,12 +214,12 @@ func TestPostgresLoginsAndQueries(t *testing.T) {
 		s.Admin("ALTER USER wide PASSWORD '" + password + "'")
 		as("wide", password).want(t, queryPasses)
 	}
-	as("monitor", "wrong").want(t, "Login: login: the user or the password is wrong (28P01)")
-	as("rejected", "a").want(t, "Login: login: pg_hba.conf rejects … (28000)")
+	as("monitor", "wrong").want(t, "Login: the user or the password is wrong (28P01)")
+	as("rejected", "a").want(t, "Login: pg_hba.conf rejects … (28000)")
 	as("clear", "a").want(t, "errored: login: the server asks for the password in clear text…")
 	c.replacing("shop", "missing").wantQueryError(t, "Status: login: the database does not exist (3D000)")
-	testCheck{target: c.target}.want(t, "Login: login: the server asks for a password: set database.password")
-	certified.want(t, "Login: login: … (28000): connection requires a valid client certificate")
+	testCheck{target: c.target}.want(t, "Login: set database.password, because the server asks for a password")
+	certified.want(t, "Login: … (28000): connection requires a valid client certificate")
 	// Only a check without a password or a Secret shows the server's text.
 	trusted.querying("SELECT 'seen'", "other").want(t, `Content: the first value is not "other": it is "seen"`)
 	trusted.querying("SELECT 'seen' AS a").asserting(valueIs(".rows[0].a", "b")).want(t, `Content: .rows[0].a is not "b": it is seen`)
@@ -279,7 +279,7 @@ func TestPgBouncerIsDownOnlyIfItCannotServe(t *testing.T) {
 		wantNoLog(t, backend, c, c)
 		c.querying("DELETE FROM orders").wantQueryError(t, "Status: query: …")
 	}
-	const refuses = "Login: login: the user or the password is wrong (08P01)"
+	const refuses = "Login: the user or the password is wrong (08P01)"
 	withLogin(c.target, "wrong").want(t, refuses)
 	c.replacing("shop", "missing").wantQueryError(t, "Status: login: the database does not exist (08P01)")
 	c.replacing("monitor", "stranger").want(t, refuses)
@@ -307,7 +307,7 @@ func TestRefusalOfBackendBehindPgBouncerIsExplained(t *testing.T) {
 	t.Parallel()
 	backend := databasetest.Postgres(t, nil)
 	const anyClient = "host all all all scram-sha-256"
-	const rejects = "Login: login: the server rejects the user or the address (08P01)"
+	const rejects = "Login: the server rejects the user or the address (08P01)"
 	// The backend tests these causes from the last to the first, so each one hides those before it.
 	for _, cause := range []struct{ statement, hba, want string }{
 		{"REVOKE CONNECT ON DATABASE shop FROM public", anyClient, "Status: login: the user lacks a permission (08P01)"},
@@ -348,8 +348,8 @@ func wantMySQL(t *testing.T, s *databasetest.Server) {
 		c.querying(mistake).wantQueryError(t, "Status: query: …")
 	}
 	c.querying("SELECT 1 INTO @a").want(t, queryPasses)
-	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (1045)")
-	testCheck{target: c.target}.want(t, "Login: login: the user or the password is wrong (1045): Access denied …")
+	withLogin(c.target, "wrong").want(t, "Login: the user or the password is wrong (1045)")
+	testCheck{target: c.target}.want(t, "Login: the user or the password is wrong (1045): Access denied …")
 	c.replacing("shop", "missing").wantQueryError(t, "Status: login: the database does not exist, or the user may not use it (1044)")
 
 	s.Admin("SET GLOBAL max_connections = 10")
@@ -442,7 +442,7 @@ func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 		must(io.ReadAll(aborted))
 		aborted.Close()
 	}
-	c.want(t, "Login: login: the server has blocked the node's address… (1129)")
+	c.want(t, "Login: the server has blocked the node's address… (1129)")
 }
 
 func TestRedisLoginsAndCommands(t *testing.T) {
@@ -460,8 +460,8 @@ func TestRedisLoginsAndCommands(t *testing.T) {
 	c.querying("DEL 'a key'").want(t, "errored: query: database.query must begin with one of …")
 	c.querying("LLEN 'a key'").wantQueryError(t, "Status: query: the key has another type (WRONGTYPE)")
 	c.replacing(s.Address, s.Address+"/99").wantQueryError(t, "Status: login: the database does not exist (ERR)")
-	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (WRONGPASS)")
-	testCheck{target: c.target}.want(t, "Login: login: the server asks for a password: set database.password (NOAUTH): …")
+	withLogin(c.target, "wrong").want(t, "Login: the user or the password is wrong (WRONGPASS)")
+	testCheck{target: c.target}.want(t, "Login: set database.password, because the server asks for a password (NOAUTH): …")
 	testCheck{target: "redis://reader@" + s.Address}.want(t, queryPasses)
 	// This shows that the default command reads a key.
 	testCheck{target: "redis://pinger@" + s.Address}.wantQueryError(t, "Status: query: the user lacks a permission (NOPERM): …'get'…")
@@ -533,7 +533,7 @@ func TestRedisThatLacksACommandIsNotDown(t *testing.T) {
 		return withLogin("redis://"+databasetest.Redis(t, nil, "--rename-command", command, "").Address, databasetest.Password)
 	}
 	without("PING").want(t, queryPasses)
-	without("AUTH").want(t, "Login: login: the server takes no password, or no user (ERR)")
+	without("AUTH").want(t, "Login: the server takes no password, or no user (ERR)")
 	noSelect := without("SELECT")
 	noSelect.target += "/0"
 	noSelect.want(t, queryPasses)
@@ -554,7 +554,7 @@ func TestTwemproxyWithoutBackendIsDown(t *testing.T) {
 	backend := databasetest.Redis(t, nil)
 	c := withLogin("redis://"+databasetest.Twemproxy(t, backend).Address, databasetest.Password)
 	c.want(t, queryPasses)
-	withLogin(c.target, "wrong").want(t, "Login: login: the user or the password is wrong (ERR)")
+	withLogin(c.target, "wrong").want(t, "Login: the user or the password is wrong (ERR)")
 	c.querying("DBSIZE").wantQueryError(t, "Refused: query: …")
 	withLogin(c.target+"/1", databasetest.Password).wantQueryError(t, "Status: login: the server closes the connection after SELECT")
 	backend.Stop()

@@ -43,20 +43,24 @@ func (a *attempt) withDocument(body string, use func(document any) error) error 
 	return use(document)
 }
 
-// errUndecided means that no assertion has failed, but one needs data that muster has not read.
-var errUndecided = errors.New("an assertion is undecided")
-
-// judgeJSON applies JSON assertions. It returns errUndecided only for a document with a
-// jsonassert.Partial.
-func (a *attempt) judgeJSON(assertions []*jsonassert.Assertion, document any) (err error) {
+// judgeJSON applies JSON assertions, and returns the first violation. Without one, the judgment is
+// undecided if any assertion is.
+func (a *attempt) judgeJSON(assertions []*jsonassert.Assertion, document any) jsonassert.Judgment {
+	undecided := false
 	for i := 0; i < len(assertions) && a.mayJudge(); i++ {
 		judgment := assertions[i].Judge(document, jsonassert.Budget{Remains: a.mayJudge, Match: a.match})
 		if judgment.Violation != "" {
-			return failure(check.ReasonContent, "%s%s", judgment.Violation, a.evidence(judgment.Seen))
+			return judgment
 		}
-		if judgment.Undecided {
-			err = errUndecided
-		}
+		undecided = undecided || judgment.Undecided
 	}
-	return err
+	return jsonassert.Judgment{Undecided: undecided}
+}
+
+// failureOf returns the failure for a judgment's violation, or nil if it has none.
+func (a *attempt) failureOf(judgment jsonassert.Judgment) error {
+	if judgment.Violation == "" {
+		return nil
+	}
+	return failure(check.ReasonContent, "%s%s", judgment.Violation, a.evidence(judgment.Seen))
 }

@@ -137,7 +137,7 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	if body.cut || body.mayHide(h.jsonText) {
 		return body.undecided("the JSON")
 	}
-	if err := a.withDocument(body.text, func(document any) error { return a.judgeJSON(h.json, document) }); err != nil {
+	if err := a.withDocument(body.text, func(document any) error { return a.failureOf(a.judgeJSON(h.json, document)) }); err != nil {
 		return err
 	}
 	return open
