@@ -60,7 +60,9 @@ type Plan struct {
 // Kept is an object that pruning leaves to the user.
 type Kept struct {
 	Object
-	// Why is a text for the user, such as "check/shop uses it".
+	// Users describes the objects that use it, sorted, if it stays because of them.
+	Users []string
+	// Why is a text for the user, if the object stays for another reason.
 	Why string
 }
 
@@ -79,7 +81,7 @@ func Prune(f Facts) (Plan, error) {
 	for _, x := range f.leftovers() {
 		switch why := f.whyOnlyNamed(x); {
 		case why != "":
-			plan.Keep = append(plan.Keep, Kept{x, why})
+			plan.Keep = append(plan.Keep, Kept{Object: x, Why: why})
 		case x.Kind == kind.Secret, x.Kind == kind.ConfigMap:
 			configs = append(configs, x)
 		default:
@@ -111,13 +113,13 @@ func (f Facts) whyOnlyNamed(x Object) string {
 // so it repeats. It adds the candidates that stay in use to p.Keep.
 func (p *Plan) deleteUnused(f Facts, candidates []Object) error {
 	for len(candidates) > 0 {
-		users, err := firstUsers(f.remaining(slices.Concat(p.Delete...)))
+		users, err := usersOf(f.remaining(slices.Concat(p.Delete...)))
 		if err != nil {
 			return err
 		}
 		var used, unused []Object
 		for _, x := range candidates {
-			if users[x.id()] != "" {
+			if len(users[x.id()]) > 0 {
 				used = append(used, x)
 			} else {
 				unused = append(unused, x)
@@ -125,7 +127,7 @@ func (p *Plan) deleteUnused(f Facts, candidates []Object) error {
 		}
 		if len(unused) == 0 {
 			for _, x := range used {
-				p.Keep = append(p.Keep, Kept{x, users[x.id()] + " uses it"})
+				p.Keep = append(p.Keep, Kept{Object: x, Users: slices.Compact(slices.Sorted(slices.Values(users[x.id()])))})
 			}
 			return nil
 		}
@@ -196,10 +198,11 @@ func (f Facts) remaining(deleted []Object) []Object {
 	return objects
 }
 
-// firstUsers maps each object that the given objects use to a description of its first user.
-func firstUsers(objects []Object) (map[id]string, error) {
-	users := map[id]string{}
-	for _, x := range slices.Backward(objects) {
+// usersOf maps each object that the given objects use to descriptions of its users, once per use.
+// A rollback is listed only if it is the first user.
+func usersOf(objects []Object) (map[id][]string, error) {
+	users := map[id][]string{}
+	for _, x := range objects {
 		value, err := x.Kind.FromProto(x.Value)
 		if err != nil {
 			return nil, fmt.Errorf("find the objects that %s uses: %w", x.Ref(), err)
@@ -209,7 +212,10 @@ func firstUsers(objects []Object) (map[id]string, error) {
 			user += fmt.Sprint(" has no ready pod, and its revision ", x.revision)
 		}
 		for _, name := range usedBy(value) {
-			users[id{x.namespace(), name}] = user
+			used := id{x.namespace(), name}
+			if x.revision == 0 || len(users[used]) == 0 {
+				users[used] = append(users[used], user)
+			}
 		}
 	}
 	return users, nil

@@ -50,10 +50,21 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 		return refuse("of an error: " + err.Error())
 	}
 	for _, kept := range plan.Keep {
-		fmt.Fprintf(o.Env.Stderr, "%s: warning: not pruned, because %s: to delete it, run \"muster delete %[1]s -n %[3]s\"\n",
-			kept.Ref(), kept.Why, kept.Value.GetMeta().GetNamespace())
+		fmt.Fprintf(o.Env.Stderr, "%s: warning: not pruned, because %s\n", kept.Ref(), whyKept(kept))
 	}
 	return plan, nil
+}
+
+// whyKept returns why an object stays. Deleting an object would break its users, so only the other
+// reasons come with that command.
+func whyKept(kept apply.Kept) string {
+	switch len(kept.Users) {
+	case 0:
+		return fmt.Sprintf(`%s: to delete it, run "muster delete %s -n %s"`, kept.Why, kept.Ref(), kept.Value.GetMeta().GetNamespace())
+	case 1:
+		return kept.Users[0] + " uses it"
+	}
+	return firstFew(kept.Users) + " use it"
 }
 
 // namespaces returns the sorted namespaces of all objects.

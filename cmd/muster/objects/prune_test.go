@@ -199,6 +199,15 @@ func TestAChainOfUsesStaysWithItsFirstUserAndIsPrunedInOrder(t *testing.T) {
 	}
 }
 
+func TestPruningNamesAllUsersAndDoesNotAdviseBreakingThem(t *testing.T) {
+	t.Parallel()
+	r := newRepository(t)
+	r.applyElsewhere(ours("Check", "db"))
+	r.write("service.yaml", ours("Service", "db, annotations: {muster.dev/check: db}"))
+	r.write("web.yaml", oursWith("Check", "web", `spec: {targets: ["http://192.0.2.1/"], dependsOn: db}`))
+	r.want(r.sync("apply"), 0, "check/db: warning: not pruned, because check/web, service/db use it\n", "!muster delete")
+}
+
 func TestAStatefulSetThatIsOnlyNamedKeepsItsService(t *testing.T) {
 	t.Parallel()
 	r := newRepository(t)
