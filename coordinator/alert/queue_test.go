@@ -161,7 +161,7 @@ func TestAlertThatEndsAtOnceReachesWebhooksAsFiringAndChatsAsAProblem(t *testing
 				a.Labels = map[string]string{"alertname": rules.CheckDown, "check": "backup", "instance": "job"}
 			})
 			f.sleep(pause)
-			f.end("a")
+			f.steps <- func(e *rules.Evaluation) { e.End(rules.Key{Subject: "a"}, rules.NowUp, e.Now) }
 			f.sleep(time.Minute)
 			hook := f.take("hook")
 			if len(hook) != 2 || !hook[0].Alerts[0].Firing() || hook[1].Alerts[0].Firing() {

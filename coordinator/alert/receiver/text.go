@@ -327,6 +327,10 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 		case target == "": // joinByLastHop has merged several alerts, so there is no single target
 		case reminder:
 			return safeName(fmt.Sprintf("%s is still %s, for %s (check/%s)", target, verdict, length, check))
+		// The target may have recovered before it was paused or removed, while the alert waited to
+		// end. So only the start is known.
+		case !alert.Firing() && !rules.IsRecovery(alert.Annotations["resolution"]):
+			return safeName(fmt.Sprintf("%s is %s (check/%s), %s after it became %s", target, resolution, check, length, verdict))
 		case alert.Unseen:
 			return safeName(fmt.Sprintf("%s was %s for %s (check/%s), and is %s", target, verdict, length, check, resolution))
 		case !alert.Firing():

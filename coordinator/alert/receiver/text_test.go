@@ -48,6 +48,20 @@ func TestEachStateOfAnAlertMakesSenseAlone(t *testing.T) {
 	})
 }
 
+func TestEndWithoutRecoveryClaimsNoDowntime(t *testing.T) {
+	down := outages(1)[0]
+	for _, resolution := range []string{"no longer checked", "paused"} {
+		for _, unseen := range []bool{false, true} {
+			end := down.Ended(resolution, down.StartsAt.Add(time.Hour))
+			end.Unseen = unseen
+			want := "http://t0.test/ is " + resolution + " (check/shop), 60m after it became Down"
+			if got := headlineOf(end, false); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+	}
+}
+
 func TestLongMessageNamesEachKindAndCountsTheRest(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		alerts := outages(rapid.IntRange(1, 100).Draw(t, "outages"))
