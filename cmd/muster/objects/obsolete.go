@@ -69,7 +69,8 @@ func (f obsoleteFilter) handle(ctx context.Context, x object.Manifest, live kind
 			return outcome{}, false
 		}
 	}
-	text := "spec.endTime: has passed, so it is not stored, and you can remove it; the coordinator's clock shows " + spec.FormatUTC(now)
+	text := "spec.endTime: has passed, so there is nothing to create, and you can remove the manifest; the coordinator's clock shows " +
+		spec.FormatUTC(now)
 	r = outcome{done: "unchanged", warnings: []warning{{text: text}}}
 	// A user can end a silence early, by moving the end in its manifest to the past.
 	if apply.EndOf(live).After(now) {

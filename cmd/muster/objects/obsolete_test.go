@@ -67,7 +67,7 @@ func TestASilenceThatEndsDuringItsWriteOnlyWarns(t *testing.T) {
 		now = time.Now()
 		return nil, nil
 	})
-	r.want(r.sync("apply"), 0, "silence/x unchanged", "has passed")
+	r.want(r.sync("apply"), 0, "silence/x unchanged", "has passed, so there is nothing to create")
 }
 
 func TestAnEndInThePastEndsAnActiveSilence(t *testing.T) {
