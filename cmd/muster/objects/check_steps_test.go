@@ -23,3 +23,14 @@ func TestTrialsShowEachStepWithItsTime(t *testing.T) {
 	status.Store(http.StatusBadGateway)
 	s.shows("probe now check/shop", `(?s)failure .*step "form": got 502.* form +502 .*exit 1$`)
 }
+
+func TestProbeRunWarnsOfACheckLikeApply(t *testing.T) {
+	t.Parallel()
+	s, url, _ := checkShell(t)
+	name := file(t, `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop},
+		spec: {targets: ["`+url+`"], http: {steps: [{name: login, url: /login, method: POST, body: a=b,
+		httpHeaders: [{name: Content-Type, value: application/x-www-form-urlencoded}]}]}}}`)
+	for _, command := range []string{"probe run", "apply"} {
+		s.shows(command+" -f "+name, `check/shop: warning: .*no assertion follows`)
+	}
+}

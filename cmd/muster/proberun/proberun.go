@@ -144,11 +144,20 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 	return nil
 }
 
-// tryCheck lets the cluster try a check, prints the result, and reports whether the check has
-// passed.
+// tryCheck lets the cluster try a check, prints its warnings and the result, and reports whether
+// the check has passed.
 func tryCheck(ctx context.Context, o *command.Options, x object.Manifest) bool {
 	err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		x.Value.GetMeta().Namespace = cmp.Or(x.Namespace, o.Namespace)
+		value, err := x.Kind.FromProto(x.Value)
+		if err != nil {
+			return err
+		}
+		// The coordinator reports the errors.
+		warnings, _ := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
+		for _, warning := range warnings {
+			fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %s\n", x.Source, x.Ref(), excerpt.OneLine(warning))
+		}
 		return checks.Try(ctx, o, c, &musterv1.RunCheckRequest{Check: x.Value.(*musterv1.Check)})
 	})
 	if err != nil && !errors.Is(err, cli.ErrReported) {
