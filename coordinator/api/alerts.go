@@ -67,6 +67,9 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 			// Protobuf refuses invalid UTF-8, so one such text would make the whole response fail.
 			texts[name] = strings.ToValidUTF8(text, "\uFFFD")
 		}
+		if s.isUpAgain(a.Key) {
+			texts["summary"] = "Up again, and the alert ends if that lasts. It said: " + texts["summary"]
+		}
 		return &musterv1.Alert{
 			Name: a.Key.Name, Labels: a.Labels, Annotations: texts, StartTime: timestamppb.New(a.StartsAt),
 			Delivered: a.Delivered, HandedOver: a.HandedOver, Waiting: a.Waiting, Page: a.Page,
@@ -74,6 +77,15 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 		}
 	})
 	return &musterv1.ListAlertsResponse{Alerts: alerts, NextPageToken: next}, err
+}
+
+// isUpAgain reports whether an alert is about a single target, which is Up now.
+func (s *alertService) isUpAgain(key rules.Key) bool {
+	if key.Target.URL == "" {
+		return false
+	}
+	target, _ := s.api.deps.Checks.Target(key.Target)
+	return target != nil && target.Verdict == check.Up
 }
 
 func targetsOfAlert(a alert.Status) (targets []*musterv1.AlertTarget) {

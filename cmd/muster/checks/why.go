@@ -48,6 +48,9 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 		notes := slices.Concat(targetNotes(t, history.GetOutages()), drainNotes(ctx, c, t), deliveryNotes(ctx, c, t, history.GetTransitions()))
 		explainTarget(o.Env.Stdout, t, notes)
 	}
+	if slices.ContainsFunc(targets, isDown) {
+		explainDependency(ctx, o, c, name)
+	}
 	// Ignore an error here. If the alert service fails, deliveryNotes has already reported that.
 	if r, err := c.Alerts.ListReceivers(ctx, &musterv1.ListReceiversRequest{}); err == nil && display.ReceiverNames(r.GetReceivers()) == nil {
 		fmt.Fprintln(o.Env.Stdout, "Warning:", display.NoReceiver)
@@ -56,6 +59,23 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 		fmt.Fprintf(o.Env.Stdout, "\n\"muster get targets %s\" lists the other %d targets.\n", name, more)
 	}
 	return nil
+}
+
+func isDown(t *musterv1.CheckTarget) bool {
+	return t.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN
+}
+
+// explainDependency prints a sentence if a target of a check's dependency is Down. That is only a
+// hint, so it prints nothing if a call fails.
+func explainDependency(ctx context.Context, o *command.Options, c *object.Client, name string) {
+	r, _ := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: o.Namespace, Name: name})
+	dependency := r.GetCheck().GetSpec().GetDependsOn()
+	if dependency == "" {
+		return
+	}
+	if targets, _ := listTargets(ctx, o, c, dependency); slices.ContainsFunc(targets, isDown) {
+		fmt.Fprintf(o.Env.Stdout, "A target of its dependency is Down too: see \"muster why check/%s -n %s\".\n", dependency, o.Namespace)
+	}
 }
 
 func explainTarget(out io.Writer, t *musterv1.CheckTarget, notes []string) {
@@ -166,6 +186,9 @@ func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarge
 		when = " at " + clockTime(history[n-1].GetNotifyTime())
 	}
 	for _, a := range r.GetAlerts() {
+		if t.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_UP {
+			notes = append(notes, a.GetName()+" only waits to end, until the target has stayed Up for long enough.")
+		}
 		for _, receiver := range a.GetHandedOver() {
 			notes = append(notes, fmt.Sprintf("%s was handed over to %s. muster can't see whether it is passed on.", a.GetName(), receiver))
 			when = "" // the time may be that of the handover

@@ -172,3 +172,17 @@ func TestAlertsAreListedInFullAndWhyShowsThoseOfItsTarget(t *testing.T) {
 		t.Error("the column SENT lacks the handover")
 	}
 }
+
+func TestAlertOfATargetThatIsUpSaysThatItWaitsToEnd(t *testing.T) {
+	t.Parallel()
+	port, _ := probedServers(t)
+	id := verdict.TargetID{Check: spec.ObjectName{Namespace: "default", Name: "shop"}, URL: fmt.Sprintf("http://127.0.0.1:%d/ok", port)}
+	down := rules.New(rules.CheckDown, rules.Critical, time.Now(), "", "shop is Down", "")
+	s := shellWithAlerter(t, fixedAlerter{alerts: []alert.Status{{Key: rules.Key{Name: rules.CheckDown, Target: id}, Alert: down}}})
+	startOutposts(t, s)
+	s.shows("get alerts", `  shop is Down`)
+	s.shows("create check shop --period 1s "+id.URL, "exit 0")
+	s.ok("wait", "--for=jsonpath={.status.verdict}=Up", "check/shop", "--timeout=30s")
+	s.shows("get alerts", `Up again, and the alert ends if that lasts. It said: shop is Down`)
+	s.shows("why check/shop", `CheckDown only waits to end`)
+}

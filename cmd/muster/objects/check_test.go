@@ -27,7 +27,14 @@ import (
 // checkShell returns a shell for a real API with three real outposts, and a web server whose status
 // the test sets.
 func checkShell(t *testing.T) (s *shell, url string, status *atomic.Int32) {
-	s, status = realShell(t), &atomic.Int32{}
+	s = realShell(t)
+	url, status = startOutposts(t, s)
+	return s, url, status
+}
+
+// startOutposts is like checkShell, for an existing shell.
+func startOutposts(t *testing.T, s *shell) (url string, status *atomic.Int32) {
+	status = &atomic.Int32{}
 	status.Store(http.StatusOK)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
 	handlers, _ := handler.New(handler.Config{Allow: []string{"127.0.0.1"}})
@@ -54,7 +61,7 @@ func checkShell(t *testing.T) (s *shell, url string, status *atomic.Int32) {
 		})
 	}
 	accepted.Wait()
-	return s, server.URL + "/", status
+	return server.URL + "/", status
 }
 
 func outpostOf(ctx context.Context) string { return metadata.ValueFromIncomingContext(ctx, "node")[0] }

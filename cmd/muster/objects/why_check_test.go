@@ -63,3 +63,13 @@ func TestWhySaysIfAPathIsNotOfThisFailure(t *testing.T) {
 		}
 	}
 }
+
+func TestWhyNamesADependencyThatIsDownToo(t *testing.T) {
+	f := newCluster(t)
+	down := &musterv1.CheckTarget{Verdict: musterv1.CheckVerdict_CHECK_VERDICT_DOWN}
+	respond[*musterv1.ListCheckTargetsRequest](f, &musterv1.ListCheckTargetsResponse{Targets: []*musterv1.CheckTarget{down}})
+	respond[*musterv1.GetCheckHistoryRequest](f, &musterv1.GetCheckHistoryResponse{})
+	s := newShell(t, f)
+	s.applyChecks("", "dependsOn: db")
+	s.shows("why check/a", `dependency is Down too: see "muster why check/db -n default"`)
+}
