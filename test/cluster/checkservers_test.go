@@ -242,7 +242,7 @@ func testSecretStaysHidden(t *testing.T, w *world) {
 	}
 
 	w.Apply("apiVersion: v1\nkind: Secret\nmetadata: {name: api}\nstringData: {token: revoked}\n")
-	w.awaitState("Down Status", "private")
+	w.awaitState("Down Login", "private")
 	w.Muster("delete", "check", "private", "leaky")
 }
 
