@@ -133,7 +133,8 @@ var postgresCodes = map[string]condition{
 var postgresPhrases = []phrase{
 	{regexp.MustCompile(`authentication (with pgpool )?failed|^failed to authenticate|^no such user`), wrongPassword},
 	{
-		regexp.MustCompile(`^(login rejected|not allowed|no authentication method|(no )?pg_hba.conf|role ".*" (does not exist|is not permitted))`),
+		regexp.MustCompile(`^(login rejected|not allowed|no authentication method|(no )?pg_hba.conf|` +
+			`role ".*" (does not exist|is not permitted))`),
 		condition{"the server rejects the user or the address", RefusedCredentials},
 	},
 	{regexp.MustCompile(`^SSL required`), needsTLS},

@@ -23,13 +23,12 @@ const (
 // ErrIncomplete explains an assertion that needs the rest of an incomplete Table.
 const ErrIncomplete Limitation = "muster reads only the first 64 KiB and 1,000 rows, and the rest could change the result: select less data"
 
-// format says what the text of a value means.
+// format says what the text of a value means. It is 0 for plain text.
 type format int
 
 const (
-	formatText format = iota
 	// formatJSON is for numbers, and for columns of the type JSON.
-	formatJSON
+	formatJSON format = iota + 1
 	// formatBool is for a boolean of PostgreSQL, whose text is "t" or "f".
 	formatBool
 	// formatBits is for MySQL's type BIT, whose text is a big-endian number.

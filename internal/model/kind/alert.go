@@ -30,8 +30,8 @@ var Alert = declareReadOnly(readOnly[*alertProto]{
 			texts := a.GetAnnotations()
 			lines := texts["summary"] + ": " + texts["description"] + "\n" + texts["targets"]
 			message := strings.ReplaceAll(strings.TrimRight(lines, ": \n"), "\n", "; ")
-			for _, receiver := range a.GetHandedOver() {
-				message += "; handed over to " + receiver
+			if receivers := a.GetHandedOver(); len(receivers) > 0 {
+				message += "; handed over to " + strings.Join(receivers, "; and to ")
 			}
 			return strings.Join(append(display.SilenceNotes(a), message), " ")
 		}},
