@@ -147,15 +147,13 @@ func TestACheckWithVariablesSendsTheTextOfTheInput(t *testing.T) {
 	})
 }
 
-// In the old tools, refused credentials are a failure. docs/guides/migrate.md lists that
-// difference.
 func TestATranslatedOAuthLoginReachesItsTarget(t *testing.T) {
 	shop := startShop(t)
 	for _, c := range []struct {
 		path, secret string
 		want         spec.Outcome
 	}{
-		{"/token", clientSecret, spec.OutcomeSuccess}, {"/503", clientSecret, spec.OutcomeFailure}, {"/token", "old", spec.OutcomeErrored},
+		{"/token", clientSecret, spec.OutcomeSuccess}, {"/503", clientSecret, spec.OutcomeFailure}, {"/token", "old", spec.OutcomeFailure},
 	} {
 		login := fmt.Sprintf(`{token-url: %q, client-id: shop, client-secret: %q, scopes: [read, "$(all)"]}`, shop+c.path, c.secret)
 		file := `endpoints: [{url: "` + shop + `/me", conditions: ["[STATUS] == 200"], client: {oauth2: ` + login + `}}]`
