@@ -47,10 +47,35 @@ func (j *judge) hindrances(f fault, t target) []interval {
 		return []interval{{f.from, f.to + 2*minute}}
 	case f.kind == hangs && j.breaks(f, t): // an attempt hangs until its timeout
 		return []interval{{f.from, f.to + 15*second}}
-	case hitsCheck || slices.Contains(leaderFaults, f.kind):
+	case hitsCheck:
 		return f.spells
+	case slices.Contains(leaderFaults, f.kind):
+		spells := slices.Clone(f.spells)
+		for i, spell := range spells {
+			// A flapping target is stored only once a minute, so that it can't flood the store. So
+			// a leader's death can lose its last minute.
+			if f.kind == takeover && j.flapsBefore(t, spell.from) {
+				spells[i].from = max(0, spell.from-minute)
+			}
+		}
+		return spells
 	}
 	return nil
+}
+
+// flapsBefore reports whether a target may have had six verdicts within six minutes, during the
+// minute before a time.
+func (j *judge) flapsBefore(t target, at time.Duration) bool {
+	spells := 0
+	for _, f := range j.faults {
+		hitsTarget := j.breaks(f, t) || f.subject == t.name
+		for _, spell := range f.spells {
+			if hitsTarget && spell.overlaps(at-7*minute, at) {
+				spells++
+			}
+		}
+	}
+	return spells >= 3
 }
 
 // requireDowntime checks that the time in which a target has answered with failures is Down time in
