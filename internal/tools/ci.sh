@@ -27,6 +27,10 @@ raced_packages() {
 	packages | grep -vE "$not_raced"
 }
 
+test_with_race_detector() {
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 test_packages -race -short "$@"
+}
+
 step_tools() { # as root: install the programs that the tests need, from Debian and conda-forge
 	internal/tools/install.sh
 }
@@ -101,11 +105,11 @@ step_arm64() { # check that the supervisor and the agent compile for arm64
 
 step_race_untimed() { # the short tests on fake time under the race detector; it also compiles the stage "race"
 	CGO_ENABLED=1 go list -race -export -test $(raced_packages) >/dev/null
-	test_with_race_detector -short -timeout $untimed_timeout $(raced_packages | grep -E "$untimed")
+	test_with_race_detector -timeout $untimed_timeout $(raced_packages | grep -E "$untimed")
 }
 
 step_race() { # the other short tests under the race detector (needs a C compiler)
-	test_with_race_detector -short $(raced_packages | grep -vE "$untimed")
+	test_with_race_detector $(raced_packages | grep -vE "$untimed")
 }
 
 # run_stages NICENESS STAGE... runs stages in order, and records how long each took.

@@ -60,14 +60,6 @@ test_packages() {
 	GOGC=400 go_test -p $((2 * $(nproc))) -parallel 6 -toolexec 'env GOMAXPROCS=1' "$@"
 }
 
-# test_with_race_detector ARGUMENT... is like test_packages.
-#
-# In Go 1.26, the race detector itself can crash in a test on fake time that has several CPUs (go.dev/issue/78156). It judges by the
-# order of synchronization, so it also finds races on one CPU.
-test_with_race_detector() {
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 test_packages -race -cpu 1 "$@"
-}
-
 # test_properties CASES ARGUMENT... runs that many cases of each property, and fails if a package needs more than an hour.
 #
 # rapid 1.3 stops just before the timeout of "go test", and passes with fewer cases (engine.go, findBug). So timeout(1) sets the limit.

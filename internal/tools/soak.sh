@@ -85,7 +85,7 @@ step_fuzz() { # fuzz the fast paths of probes and the reports of nodes; compare 
 
 step_race() { # as root: all package tests under the race detector, also the slow ones
 	install_tools
-	test_with_race_detector -p "$(nproc)" -parallel "$(nproc)" -count=1 -timeout 1h $(packages | grep -v /muster/test/)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go_test -race -count=1 -timeout 1h $(packages | grep -v /muster/test/)
 }
 
 step_flaky() { # "make test" four times on the idle machine, and four times on a busy one (ROUNDS=20 and PACKAGES=./agent/... select)
