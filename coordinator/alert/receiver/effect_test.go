@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/nicholas-fedor/shoutrrr/pkg/format"
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
@@ -76,6 +77,7 @@ func (n *network) transcript(receivers []*Receiver) (seen string) {
 		}
 		_ = r.Send(n.t.Context(), Message{Alerts: outages(1)})
 	}
+	synctest.Wait() // a mail server may still handle the end of its session
 	seen = fmt.Sprint(n.take())
 	for _, login := range encodedLogin.FindAllStringSubmatch(seen, -1) {
 		plain, _ := base64.StdEncoding.DecodeString(login[1])
