@@ -48,7 +48,7 @@ func (m joining) cloudInit(host string, placeholders *strings.Replacer) string {
 
 func TestTheCloudInitFileJoinsOnceAndWaitsForACoordinator(t *testing.T) {
 	m := startJoining(t, simhost.Fabric{Shape: simhost.Routed}, "m2")
-	const first = "muster init --no-agent --set 'coordinator.heartbeat=http://127.0.0.1:1/SECRET,a#b'"
+	const first = "muster init --no-agent --set 'coordinator.heartbeat=http://127.0.0.1:1/SECRET,a%23b'"
 	m.changesNothing("m1", first+" --set ui.titel=SECRET", 2, "ui.titel", "did you mean title?")
 	m.sh("m1", `sed -i "/^root:/s|:/root:|:$HOME:|" /etc/passwd; unset HOME; `+first)
 	m.succeeds("m1", "stat -c %a /etc/muster/coordinator.yaml.d/setup.yaml", "600")
