@@ -223,7 +223,10 @@ func TestPingIsStoredBeforeItsResponseAndRepeatsWriteOnceAMinute(t *testing.T) {
 		}
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
-		if f.Ping(ended, &musterv1.PingCheckRequest{Token: jobToken, Signal: failed}) == nil {
+		isConfirmed := f.Ping(ended, &musterv1.PingCheckRequest{Token: jobToken, Signal: failed}) == nil
+		// The writer in the background may be quicker than the canceled call.
+		_, revision, _ := f.store.List(t.Context(), store.CheckStates)
+		if isConfirmed && revision <= before+2 {
 			t.Error("a ping is confirmed without its write")
 		}
 	})
