@@ -144,6 +144,27 @@ func (p *Past) Rewind(cal Calendar, now time.Time) {
 		}
 	}
 	p.restoreOutageTexts(moved.outages)
+	p.dropNegativeCounts()
+}
+
+// dropNegativeCounts sets negative counters to 0, so that they hide no later outage. The gaps in
+// the future are lost, so Rewind can subtract time that was never counted.
+func (p *Past) dropNegativeCounts() {
+	p.days = slices.Clone(p.days)
+	for i := range p.days {
+		day := &p.days[i]
+		day.Down = max(0, day.Down)
+		day.NotMeasured = max(0, day.NotMeasured)
+	}
+	p.months = slices.Clone(p.months)
+	for i := range p.months {
+		month := &p.months[i]
+		month.Outages = max(0, month.Outages)
+		month.Down = max(0, month.Down)
+		month.Paused = max(0, month.Paused)
+		month.Unknown = max(0, month.Unknown)
+		month.DependencyDown = max(0, month.DependencyDown)
+	}
 }
 
 // push adds a transition, and counts the state that it ends.

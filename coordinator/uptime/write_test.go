@@ -231,3 +231,27 @@ func TestCorrectionsKeepTheTextsOfOtherOutages(t *testing.T) {
 		t.Errorf("after Rewind: got %+v, want %+v", w.outages, want)
 	}
 }
+
+// The gaps of a clock that was ahead are dropped. So Rewind can't know that a part of an outage was
+// never counted.
+func TestRewindOverADroppedGapHidesNoLaterDowntime(t *testing.T) {
+	start := time.Date(2026, time.March, 10, 12, 0, 0, 0, time.UTC)
+	minute := func(n time.Duration) time.Time { return start.Add(n * time.Minute) }
+	ahead := Calendar{Gaps: []Gap{{From: minute(11), To: minute(19)}}}
+	past := New(ahead, start)
+	past.Append(ahead, check.Transition{Time: start, Verdict: check.Up}, time.Hour)
+	past.Append(ahead, check.Transition{Time: minute(10), Verdict: check.Down}, time.Hour)
+	past.Append(ahead, check.Transition{Time: minute(20), Verdict: check.Up}, time.Hour)
+
+	var cal Calendar
+	past.Rewind(cal, start)
+	past.Append(cal, check.Transition{Time: minute(30), Verdict: check.Down}, time.Hour)
+	past.Append(cal, check.Transition{Time: minute(35), Verdict: check.Up}, time.Hour)
+
+	if got := past.Month(cal, check.MonthOf(start), minute(40)).Down; got != 5*time.Minute {
+		t.Errorf("the month has %v of downtime, want 5m", got)
+	}
+	if got := past.Recent(cal, minute(40)).Down; got != 5*time.Minute {
+		t.Errorf("the days have %v of downtime, want 5m", got)
+	}
+}
