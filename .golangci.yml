@@ -101,6 +101,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/paths
             - github.com/musterhq/muster/coordinator/checks/push
             - github.com/musterhq/muster/coordinator/checks/series
+            - github.com/musterhq/muster/coordinator/ordered
             - github.com/musterhq/muster/coordinator/problems
             - github.com/musterhq/muster/coordinator/uptime
             - github.com/musterhq/muster/coordinator/checks/verdict
