@@ -58,6 +58,7 @@ linters:
             - "${base-path}/agent/probing/health/*.go"
             - "${base-path}/coordinator/alert/delivery/*.go"
             - "${base-path}/coordinator/alert/rules/*.go"
+            - "${base-path}/coordinator/checks/deadline/*.go"
             - "${base-path}/coordinator/checks/paths/*.go"
             - "${base-path}/coordinator/checks/push/*.go"
             - "${base-path}/coordinator/uptime/report/*.go"
@@ -98,6 +99,7 @@ linters:
             - github.com/musterhq/muster/internal/model/spec
             - github.com/musterhq/muster/internal/model/validation
             - github.com/musterhq/muster/internal/excerpt
+            - github.com/musterhq/muster/coordinator/checks/deadline
             - github.com/musterhq/muster/coordinator/checks/paths
             - github.com/musterhq/muster/coordinator/checks/push
             - github.com/musterhq/muster/coordinator/checks/series
@@ -323,7 +325,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/ephemeral|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|scalein|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(deadline|paths|push|series|verdict|voters)|coordinator/uptime|coordinator/troubles/trouble|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/departure|coordinator/leader/ephemeral|coordinator/failover|coordinator/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/workload|internal/probelint|integrations/operator/failover/plan|internal/model/(check|scalein|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.
