@@ -54,6 +54,12 @@ step_fleet() { # as root: each coordinator of 1,200 simulated agents at rest; up
 	bin/bench fleet --write docs/reference/performance.md "$@"
 }
 
+step_scale() { # as root: commands, the page and an outage with 5,000 targets; updates docs/reference/performance.md (6 min)
+	need_root
+	build_bench
+	bin/bench scale --write docs/reference/performance.md "$@"
+}
+
 step_images() { # as root: images and containers against containerd; without arguments, it updates docs/reference/performance.md
 	need_root
 	prepare_images

@@ -42,6 +42,16 @@ func fleetCommand(env cli.Env) *cobra.Command {
 	return cmd
 }
 
+func scaleCommand(env cli.Env) *cobra.Command {
+	b := &costs.Scale{}
+	cmd := costsCommand(env, b, costs.ScalePeriod, "Measure commands, the page and an outage with thousands of targets")
+	f := cmd.Flags()
+	f.IntVar(&b.Targets, "targets", 5000,
+		fmt.Sprintf("number of targets, %d to %d; the rows checks and targets have four times as many", costs.MinScale, costs.MaxScale))
+	f.StringSliceVar(&b.Rows, "rows", costs.ScaleRows(), "rows to measure")
+	return cmd
+}
+
 // costsCommand returns the command of a benchmark of package costs, with the flags that they share.
 func costsCommand(env cli.Env, b costs.Benchmark, window time.Duration, short string) *cobra.Command {
 	var cfg costs.Config

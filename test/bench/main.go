@@ -26,7 +26,7 @@ func main() {
 	env := cli.ProcessEnv()
 	o := &load.Options{Env: env}
 	root := cli.Parent("bench", "Run muster's benchmarks", failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(env),
-		serverCommand(env), clientsCommand(), peersCommand(env), httpsCommand(env), idleCommand(env), fleetCommand(env))
+		serverCommand(env), clientsCommand(), peersCommand(env), httpsCommand(env), idleCommand(env), fleetCommand(env), scaleCommand(env))
 	for name, run := range peers.Children {
 		root.AddCommand(load.ChildCommand(env, name, run))
 	}

@@ -1,6 +1,6 @@
 // Package costs measures what muster's servers cost, and compares the current build with a
-// baseline. It has three benchmarks: HTTPS (https.go), Idle (idle.go) and Fleet (fleet.go).
-// docs/reference/performance.md has their results.
+// baseline. It has four benchmarks: HTTPS (https.go), Idle (idle.go), Fleet (fleet.go) and Scale
+// (scale.go). docs/reference/performance.md has their results.
 //
 // The compared programs run at the same time, so a drift in the machine's speed affects all of
 // them. A ratio compares two programs of one run, and each run has new processes. All figures come
@@ -52,7 +52,7 @@ type Config struct {
 	InitArgv []string
 }
 
-// Benchmark is *HTTPS, *Idle or *Fleet.
+// Benchmark is *HTTPS, *Idle, *Fleet or *Scale.
 type Benchmark interface {
 	// Name is the value of NAME for "make bench".
 	Name() string
@@ -63,6 +63,9 @@ type Benchmark interface {
 
 // program is one of the compared executables.
 type program struct{ name, path string }
+
+// installedPath returns the path that lab.install gives the program on a host.
+func (p program) installedPath() string { return filepath.Join("/run", filepath.Base(p.path)) }
 
 // session is one invocation of a benchmark. It is not safe for concurrent use.
 type session struct {

@@ -108,7 +108,7 @@ func TestOnlyValidRunsReachTheDocument(t *testing.T) {
 }
 
 func TestDocumentHasAPlaceForEachTable(t *testing.T) {
-	for _, b := range []Benchmark{&HTTPS{}, &Idle{}, &Fleet{}} {
+	for _, b := range []Benchmark{&HTTPS{}, &Idle{}, &Fleet{}, &Scale{}} {
 		cfg := Config{Runs: 1, Duration: time.Minute, Write: "../../../docs/reference/performance.md", Muster: "/missing"}
 		if err := Run(t.Context(), b, cfg, io.Discard, io.Discard); err == nil || !strings.Contains(err.Error(), "find muster") {
 			t.Errorf("%s: got %v, want only the missing binary", b.Name(), err)

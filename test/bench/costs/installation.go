@@ -26,21 +26,32 @@ type installation struct {
 	outpost bool
 	// page adds "muster ui" on the coordinator's host.
 	page bool
-	// agentEnv has further variables of the agent.
-	agentEnv []string
-	work     workload
+	// coordinatorEnv and agentEnv have further variables of the servers.
+	coordinatorEnv, agentEnv []string
+	work                     workload
 	// targetsPerCheck divides the targets of work into checks.
 	targetsPerCheck int
 }
 
 // start starts the servers, and returns after each target is Up.
 func (in *installation) start(ctx context.Context, l *lab) error {
+	if err := in.startServers(ctx, l); err != nil {
+		return err
+	}
+	if err := in.call(ctx, l, in.createChecks); err != nil {
+		return err
+	}
+	return await(ctx, startTimeout, "the targets of "+in.agentHost, func() error { return in.call(ctx, l, in.checkAllUp) })
+}
+
+func (in *installation) startServers(ctx context.Context, l *lab) error {
 	muster, err := l.install(in.coordinatorHost, in.build)
 	if err != nil {
 		return err
 	}
 	address := l.hosts.Address(in.coordinatorHost)
-	err = l.start(in.coordinatorHost, nil, muster, "coordinator", "--data-dir", filepath.Dir(in.config(l)), "--advertise", address)
+	err = l.start(in.coordinatorHost, in.coordinatorEnv, muster, "coordinator",
+		"--data-dir", filepath.Dir(in.config(l)), "--advertise", address)
 	if err != nil {
 		return err
 	}
@@ -62,16 +73,9 @@ func (in *installation) start(ctx context.Context, l *lab) error {
 	if in.outpost {
 		mode = "--outpost"
 	}
-	err = l.start(in.agentHost, append([]string{trustSite}, in.agentEnv...), muster, "agent", mode, "--node", "agent",
+	return l.start(in.agentHost, append([]string{trustSite}, in.agentEnv...), muster, "agent", mode, "--node", "agent",
 		"--data-dir", filepath.Join(l.home(in.agentHost), "agent"), "--join", net.JoinHostPort(address, "7700"), "--token", token,
-		"--check-allow", "10.0.0.0/8")
-	if err != nil {
-		return err
-	}
-	if err := in.call(ctx, l, in.createChecks); err != nil {
-		return err
-	}
-	return await(ctx, startTimeout, "the targets of "+in.agentHost, func() error { return in.call(ctx, l, in.checkAllUp) })
+		"--check-allow", "10.0.0.0/8,127.0.0.0/8")
 }
 
 // config returns the path of the admin's client config.

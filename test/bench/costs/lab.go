@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -38,6 +39,8 @@ type lab struct {
 	dir string
 	// site is nil unless startSite was called.
 	site *site
+	// cpus has the CPU of each host whose programs are pinned. Set it before they start.
+	cpus map[string]int
 	// fail cancels the lab's context.
 	fail context.CancelCauseFunc
 	// background has the goroutines that end when the context is canceled and the hosts are off.
@@ -61,7 +64,7 @@ func (s *session) inLab(ctx context.Context, names []string, run func(context.Co
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	l := &lab{hosts: hosts, dir: dir, fail: cancel}
+	l := &lab{hosts: hosts, dir: dir, cpus: map[string]int{}, fail: cancel}
 	defer func() {
 		err = causeOr(ctx, err)
 		cancel(nil)
@@ -103,7 +106,7 @@ func (l *lab) home(host string) string { return filepath.Join(l.dir, host) }
 // install makes a program available to the unprivileged user of a host, who may have no access to
 // its directory. It returns the new path.
 func (l *lab) install(host string, p program) (string, error) {
-	path := filepath.Join("/run", filepath.Base(p.path))
+	path := p.installedPath()
 	if err := l.writeFile(host, path, ""); err != nil {
 		return "", err
 	}
@@ -123,19 +126,28 @@ func (l *lab) writeFile(host, path, text string) error {
 	return errors.Join(os.WriteFile(outside, []byte(text), 0o644), os.Chmod(outside, 0o644))
 }
 
-// start runs a server on a host until the lab ends. The server inherits no variable, because a
-// variable could change a setting.
-func (l *lab) start(host string, env []string, argv ...string) error {
-	output := &harness.TailBuffer{}
-	cmd := exec.Command(argv[0], argv[1:]...)
+// command prepares a program for a host. The program inherits no variable, because a variable could
+// change a setting. It is killed when ctx ends.
+func (l *lab) command(ctx context.Context, host string, env []string, argv ...string) *exec.Cmd {
+	if cpu, isPinned := l.cpus[host]; isPinned {
+		argv = append([]string{"taskset", "--cpu-list", strconv.Itoa(cpu)}, argv...)
+	}
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + l.home(host), "TMPDIR=" + l.home(host)}, env...)
 	cmd.Dir = "/"
-	cmd.Stdout = output
-	cmd.Stderr = output
 	cmd.WaitDelay = time.Second
-	// With its own process group, the server gets no signal from Ctrl-C, so the benchmark does not
+	// With its own process group, the program gets no signal from Ctrl-C, so the benchmark does not
 	// report it as failed.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: &syscall.Credential{Uid: unprivileged, Gid: unprivileged}}
+	return cmd
+}
+
+// start runs a server on a host until the lab ends.
+func (l *lab) start(host string, env []string, argv ...string) error {
+	output := &harness.TailBuffer{}
+	cmd := l.command(context.Background(), host, env, argv...)
+	cmd.Stdout = output
+	cmd.Stderr = output
 	if err := l.hosts.Start(host, cmd); err != nil {
 		return fmt.Errorf("start %s on %s: %w", commandName(argv), host, err)
 	}
@@ -144,6 +156,19 @@ func (l *lab) start(host string, env []string, argv ...string) error {
 		l.fail(fmt.Errorf("%s on %s has ended (%v): %s", commandName(argv), host, cmd.ProcessState, strings.TrimSpace(output.String())))
 	})
 	return nil
+}
+
+// listen opens a TCP port on all addresses of a host, until ctx ends.
+func (l *lab) listen(ctx context.Context, host string, port int) (listener net.Listener, err error) {
+	err = l.hosts.Do(host, func() (err error) {
+		listener, err = net.Listen("tcp4", ":"+strconv.Itoa(port))
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { listener.Close() })
+	return listener, nil
 }
 
 // commandName returns the name of a program with its subcommands.

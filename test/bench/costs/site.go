@@ -143,11 +143,7 @@ func (l *lab) startSite(ctx context.Context, c *chain, clients []string) error {
 }
 
 func (s *site) serveHTTPS(ctx context.Context, host string) error {
-	var listener net.Listener
-	err := s.lab.hosts.Do(host, func() (err error) {
-		listener, err = net.Listen("tcp4", ":443")
-		return err
-	})
+	listener, err := s.lab.listen(ctx, host, 443)
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,8 @@ type figures struct {
 	// anonBytes is the peak of the resident memory that is not backed by files. For several
 	// processes, it is the sum of their peaks.
 	anonBytes int64
+	// amount is the only figure of a row whose setting names the unit.
+	amount float64
 	traffic
 	diskWrites
 }
