@@ -26,12 +26,12 @@ var checkMutants = []mutant{
 	{"verdicts", "coordinator/checks/outposts.go", `[]store.Cond{{Key: info.Key, Revision: info.Revision}}`, `nil`},
 	// A late report on a replaced stream overwrites the node's newer vote.
 	{"verdicts", "coordinator/checks/votes.go", `if c.streams[stream.node] != stream {`, `if c.streams[stream.node] == nil {`},
-	// An idle target keeps the votes of silent nodes for too long.
-	{"verdicts", "coordinator/checks/verdict/idle.go", `Earlier(check.idleUntil,`, `Later(check.idleUntil,`},
+	// A target keeps the votes of silent nodes for too long.
+	{"verdicts", "coordinator/checks/verdict/schedule.go", `if vote.counted != nil {`, `if false {`},
 	// A correction changes the uptime, but not the list of outages.
 	{"verdicts", "coordinator/uptime/write.go", `p.subtractOutage(cal, end)`, ``},
 	// A node becomes suspect although it agrees about most targets.
-	{"verdicts", "coordinator/checks/verdict/suspect.go", `node.agreed += node.idleVotes`, ``},
+	{"verdicts", "coordinator/checks/verdict/suspect.go", `s.agreed += sign`, ``},
 	// A lost node gives an alert about its pairs.
 	{"alerts", "coordinator/alert/rules/cover.go", `return []reach{nodeReach}, nil`, `return nil, nil`},
 	// A drain holds back only the alerts about missing votes.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/deadline"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -48,14 +49,17 @@ func (t *Tracker) RemoveNode(node string) { delete(t.recent, node) }
 
 // Observe applies a node's response to a Request. The votes get the path at their next Update.
 // Observe ignores a second response, a path that was not requested, and a path to another address.
-// A response that only says why the trace could not run needs no address.
-func (t *Tracker) Observe(node string, handle uint64, path check.Path) {
+// A response that only says why the trace could not run needs no address. Observe reports whether
+// it has applied the response.
+func (t *Tracker) Observe(node string, handle uint64, path check.Path) bool {
 	for _, trace := range t.recent[node] {
 		awaited := trace.handle == handle && trace.state == running
 		if awaited && (path.Address == trace.address || path.Message != "") {
 			trace.finish(path)
+			return true
 		}
 	}
+	return false
 }
 
 // Update sets the Evidence of all votes for the target with the given URL. It returns the requests
@@ -86,6 +90,28 @@ func (t *Tracker) Update(url string, votes []Vote, now time.Time) (requests []Re
 		evidence.path = votes[i].pathToShow()
 	}
 	return requests
+}
+
+// NextUpdate returns when the votes need another Update, unless they change or a running trace gets
+// its response. That is when a trace times out, or when a node may trace a network again. It
+// returns zero if there is no such time.
+func (t *Tracker) NextUpdate(votes []Vote, now time.Time) (next time.Time) {
+	if !slices.ContainsFunc(votes, func(vote Vote) bool { return vote.Evidence.trace != nil }) {
+		return time.Time{}
+	}
+	for i := range votes {
+		vote := &votes[i]
+		if vote.Evidence.Running() {
+			next = deadline.Next(now, next, vote.Evidence.trace.started.Add(traceTimeout))
+		}
+		if vote.Cause == nil || vote.Cause.Address == "" {
+			continue
+		}
+		if shared := t.sharedTrace(vote, now); shared != nil {
+			next = deadline.Next(now, next, shared.started.Add(traceInterval))
+		}
+	}
+	return next
 }
 
 // updateTrace gives a vote a trace if its failure needs one, and removes a trace that no longer
@@ -139,9 +165,23 @@ func (t *Tracker) compare(requests []Request, votes []Vote, failing *trace, now 
 	return requests
 }
 
-// traceFor returns the node's recent trace to the network of the vote's address. If there is none,
-// it returns a new trace, which is running or refused. For a running one, it appends to requests.
+// sharedTrace returns the node's recent trace to the network of the vote's address, or nil.
+func (t *Tracker) sharedTrace(vote *Vote, now time.Time) *trace {
+	network := networkOf(vote.Cause.Address)
+	for _, other := range t.recent[vote.Node] {
+		if other.network == network && now.Sub(other.started) < traceInterval {
+			return other
+		}
+	}
+	return nil
+}
+
+// traceFor returns the vote's sharedTrace. If there is none, it returns a new trace, which is
+// running or refused. For a running one, it appends to requests.
 func (t *Tracker) traceFor(requests []Request, vote *Vote, now time.Time) (*trace, []Request) {
+	if shared := t.sharedTrace(vote, now); shared != nil {
+		return shared, requests
+	}
 	if t.recent == nil {
 		t.recent = map[string][]*trace{}
 	}
@@ -150,9 +190,6 @@ func (t *Tracker) traceFor(requests []Request, vote *Vote, now time.Time) (*trac
 	network := networkOf(vote.Cause.Address)
 	stillRunning := 0
 	for _, other := range recent {
-		if other.network == network && now.Sub(other.started) < traceInterval {
-			return other, requests
-		}
 		if other.state == running {
 			stillRunning++
 		}

@@ -37,6 +37,9 @@ func Restore(path *check.Path) Evidence {
 // Path returns the path that the vote shows, or nil. The result must not be modified.
 func (e Evidence) Path() *check.Path { return e.path }
 
+// Running reports whether the vote waits for the response to a trace.
+func (e Evidence) Running() bool { return e.trace != nil && e.trace.state == running }
+
 func (v *Vote) passes() bool { return v.Vote == check.VotePass || v.Vote == check.VoteWarn }
 func (v *Vote) fails() bool  { return v.Vote == check.VoteFail }
 

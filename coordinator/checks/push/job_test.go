@@ -292,7 +292,7 @@ func TestWhichChangesMustBeStored(t *testing.T) {
 func TestJobIsIdleUntilItsNextChange(t *testing.T) {
 	want := func(what string, j *Job, stored check.PingRecord, until time.Duration) {
 		t.Helper()
-		if got := j.IdleUntil(stored); !got.Equal(at(until)) {
+		if got := j.NextChange(stored, at(minute)); !got.Equal(at(until)) {
 			t.Errorf("%s: idle until %v, want %v", what, got, at(until))
 		}
 	}

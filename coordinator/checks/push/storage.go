@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/deadline"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -104,21 +105,20 @@ func (j *Job) reserveFor(stored check.PingRecord, now time.Time) int {
 	return reservedWrites
 }
 
-// IdleUntil returns the time until which a Healthy job needs no evaluation, unless a ping or a gap
-// is reported. Before that time, neither its state nor the result of MustStore changes.
-func (j *Job) IdleUntil(stored check.PingRecord) time.Time {
+// NextChange returns the time until which the job needs no evaluation, unless it gets a ping or a
+// gap, or its pause ends. Before that time, neither its state nor the result of MustStore changes.
+// It returns zero if they never change.
+func (j *Job) NextChange(stored check.PingRecord, now time.Time) time.Time {
 	if j.detailsDiffer(stored) {
-		return time.Time{}
+		return now
 	}
-	until := j.Deadline()
+	_, late := j.window()
+	next := deadline.Next(now, late, j.record.OriginalDeadline)
 	for _, run := range j.record.OpenRuns {
-		until = spec.Earlier(until, j.deadlineOf(run))
+		next = deadline.Next(now, next, j.deadlineOf(run))
 	}
 	if !j.record.StartTime.Equal(stored.StartTime) {
-		until = spec.Earlier(until, j.record.StartTime.Add(writePause))
+		next = deadline.Next(now, next, j.record.StartTime.Add(writePause))
 	}
-	if !j.record.OriginalDeadline.IsZero() {
-		until = spec.Earlier(until, j.record.OriginalDeadline)
-	}
-	return until
+	return next
 }

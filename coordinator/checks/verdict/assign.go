@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -23,7 +24,7 @@ func (t *Table) Reassign(now time.Time) {
 	reranked := t.fleet.Refresh(len(t.checks), now)
 	for _, candidate := range reranked {
 		if node := t.nodes[candidate.Name]; node != nil {
-			node.expireChecks()
+			t.wakeTargetsOf(node)
 		}
 	}
 	checks := t.unsettled
@@ -33,36 +34,58 @@ func (t *Table) Reassign(now time.Time) {
 	for _, check := range checks {
 		if check.Spec.From.EachNode {
 			t.reassignPairs(check, now)
-			continue
+		} else {
+			check.pool = t.fleet.Pool(check.poolKey, check.Check)
 		}
-		check.pool = t.fleet.Pool(check.poolKey, check.Check)
+		isEdited := t.unsettled[check.Key()] != nil
 		for _, target := range check.targets {
-			t.reassign(target, now)
+			if isEdited {
+				t.unsettledTargets[target] = true
+			} else {
+				t.followPool(target, now)
+			}
+		}
+	}
+	unsettled := slices.SortedFunc(maps.Keys(t.unsettledTargets), compareHandles)
+	for _, target := range unsettled {
+		if !target.check.Spec.From.EachNode {
+			t.chooseNodes(target, now)
 		}
 	}
 	t.fleet.Settle()
 	// Evaluate new and edited checks now. The API's response to the write must already show a
 	// pause, or a lack of nodes.
-	for _, check := range t.unsettled {
-		for _, target := range check.targets {
-			t.evaluate(target, now)
-		}
-	}
+	t.evaluate(now, unsettled...)
 	clear(t.unsettled)
+	t.unsettledTargets = map[*targetState]bool{}
 }
 
 // Await lets nodes that are about to reconnect keep their targets; see voters.Fleet.Await. Call it
 // before each Tick.
-func (t *Table) Await(returning func(node string) bool, now time.Time) { t.fleet.Await(returning, now) }
+func (t *Table) Await(returning func(node string) bool, now time.Time) {
+	for _, name := range t.fleet.Await(returning, now) {
+		t.wakeTargetsOf(t.nodes[name])
+	}
+}
 
-func (t *Table) reassign(target *targetState, now time.Time) {
+func (t *Table) chooseNodes(target *targetState, now time.Time) {
+	t.setNodes(target, target.check.pool.Choose(target.hash, target.check.size(), target.unsound), now)
+}
+
+// followPool updates the nodes of a target after some nodes were reranked.
+func (t *Table) followPool(target *targetState, now time.Time) {
+	// A node that does not probe the target can still change its quorum or its message.
+	if !target.isHealthy() {
+		t.wake(target)
+	}
+	if target.check.Spec.From.EachNode || t.unsettledTargets[target] {
+		return
+	}
 	pool := target.check.pool
 	size := target.check.size()
-	intact := !target.unsettled && len(target.votes) >= size && !target.has(func(vote *voteState) bool { return vote.node.Reranked })
 	switch {
-	case !intact:
-		target.unsettled = false
-		t.setNodes(target, pool.Choose(target.hash, size, target.unsound), now)
+	case len(target.votes) < size || target.has(func(vote *voteState) bool { return vote.node.Reranked }):
+		t.chooseNodes(target, now)
 	case pool.HasReranked():
 		current := make([]*voters.Candidate, 0, 8) // a constant capacity keeps the slice on the stack
 		for _, vote := range target.votes {
@@ -78,21 +101,19 @@ func (t *Table) setNodes(target *targetState, nodes []*voters.Candidate, now tim
 	if len(nodes) == len(target.votes) && !target.has(leaves) {
 		return
 	}
-	t.setActive(target, true)
-	countTarget := func(node *nodeState, delta int) {
-		node.checks[target.check] += delta
-		if node.checks[target.check] == 0 {
-			delete(node.checks, target.check)
-		}
+	t.publish(target)
+	inform := func(node *nodeState) {
 		if t.changes.Assignments[node.Name] == nil {
 			t.changes.Assignments[node.Name] = map[string]spec.ObjectName{}
 		}
 		t.changes.Assignments[node.Name][target.check.UID] = target.check.Key()
-		t.publish(target)
 	}
 	for _, vote := range target.votes {
 		if leaves(vote) {
-			countTarget(vote.node, -1)
+			vote.setScore(provesNothing, target.host)
+			delete(vote.node.targets, target)
+			delete(vote.node.tracing, target)
+			inform(vote.node)
 		}
 	}
 	target.votes = slices.DeleteFunc(target.votes, leaves)
@@ -102,7 +123,8 @@ func (t *Table) setNodes(target *targetState, nodes []*voters.Candidate, now tim
 			vote := &voteState{node: node, ofPair: target.isPair(), assigned: now, reported: check.VoteMissing, effective: check.VoteMissing}
 			target.restorePath(vote)
 			target.votes = append(target.votes, vote)
-			countTarget(node, 1)
+			node.targets[target] = true
+			inform(node)
 		}
 	}
 }
@@ -120,8 +142,8 @@ type AssignedTarget struct {
 func (t *Table) AssignedChecks(name string) map[string]spec.ObjectName {
 	names := map[string]spec.ObjectName{}
 	if node := t.nodes[name]; node != nil {
-		for check := range node.checks {
-			names[check.UID] = check.Key()
+		for target := range node.targets {
+			names[target.check.UID] = target.check.Key()
 		}
 	}
 	return names

@@ -32,8 +32,20 @@ func (t *Table) Take() Changes {
 	return taken
 }
 
-// publish adds a target to the Changes.
+// TakeTouched returns the targets whose Facts or Failures may have changed since its last call. The
+// value is true if the target was also in Changes.Targets. Facts.Undecided and Facts.NodeAway also
+// grow with time alone.
+func (t *Table) TakeTouched() map[TargetID]bool {
+	taken := t.touched
+	t.touched = map[TargetID]bool{}
+	return taken
+}
+
+// publish adds a target to the Changes, and wakes it.
 func (t *Table) publish(target *targetState) {
+	t.wake(target)
+	t.touched[target.id()] = true
+	target.check.attempts = nil
 	if !t.changes.Targets[target.id()] {
 		t.changes.Targets[target.id()] = false
 	}
@@ -41,6 +53,7 @@ func (t *Table) publish(target *targetState) {
 
 // publishRecord is like publish, for a target whose record has changed too.
 func (t *Table) publishRecord(target *targetState) {
+	t.publish(target)
 	target.hasRecord = true
 	t.changes.Targets[target.id()] = true
 }
@@ -54,11 +67,13 @@ func (t *Table) publishStart(target *targetState, now time.Time) {
 	}
 }
 
-// trigger asks the selected nodes of a target to probe it now.
+// trigger asks the selected nodes of a target to probe it now. If there are any, it wakes the
+// target.
 func (t *Table) trigger(target *targetState, selected func(*voteState) bool) {
 	for _, vote := range target.votes {
 		if vote.node.Ready && selected(vote) {
 			t.changes.Triggers[vote.node.Name] = append(t.changes.Triggers[vote.node.Name], target.handle)
+			t.wake(target)
 		}
 	}
 }

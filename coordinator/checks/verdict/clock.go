@@ -30,6 +30,9 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 	for _, node := range t.nodes {
 		node.lastDoubt = move(node.lastDoubt)
 	}
+	for _, s := range t.scopes {
+		s.triggered = move(s.triggered)
+	}
 	pools := map[*voters.Pool]bool{}
 	var evidence []*paths.Evidence
 	for _, c := range t.checks {
@@ -39,8 +42,6 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 		for _, s := range c.sweeps {
 			move.Each(&s.changed, &s.started)
 		}
-		// The step may have ended a pause, so the next Tick must evaluate all targets.
-		c.idleUntil = time.Time{}
 		for _, target := range c.targets {
 			target.followStep(step)
 			target.past.Shift(t.calendar, step)
@@ -50,6 +51,7 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 			for _, vote := range target.votes {
 				evidence = append(evidence, &vote.evidence)
 			}
+			// This wakes the target, so it gets a new deadline.
 			t.publish(target)
 		}
 	}
@@ -61,7 +63,7 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 func (t *targetState) followStep(step time.Duration) {
 	move := check.MoveBy(step)
 	t.storedJob = movedJob(t.storedJob, step)
-	move.Each(&t.decided, &t.rewound, &t.waiting, &t.dependencyPassed, &t.triggered)
+	move.Each(&t.decided, &t.rewound, &t.waiting, &t.dependencyPassed)
 	move.Each(&t.undecided.lastRun, &t.outvoted.lastRun, &t.retryWait.lastRun, &t.firstVote.lastRun)
 	if t.push != nil {
 		t.push.job.MoveTimes(move)

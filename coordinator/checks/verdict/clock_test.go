@@ -21,7 +21,7 @@ var unmoved = []string{
 	// These are in steady time.
 	"Table.Series", "TargetRecord.SlotTime", "Position.SlotTime",
 	// These are set again before they are read, or are never read.
-	"checkState.idleUntil", "Table.recentStep", "Table.pathVotes", "Table.traceRequests", "recentAttempt.rest",
+	"Table.deadlines", "checkState.attempts", "Table.recentStep", "Table.pathVotes", "Table.traceRequests", "recentAttempt.rest",
 }
 
 // timeWalker visits all times that a value reaches, also in unexported fields.

@@ -2,7 +2,6 @@ package verdict
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/uptime"
@@ -35,7 +34,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	failing := target.find((*voteState).fails)
 	// If the target answers a node, the way to it works. So its dependency is no excuse.
 	hasAnswered := target.has((*voteState).failsWithAnswer)
-	var dependency *checkState
+	var dependency *scope
 	if !hasAnswered {
 		dependency = t.dependencyOf(target.check, target.node)
 	}
@@ -44,7 +43,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	// This wait runs only while row 7 is reached, which starts it again.
 	target.firstVote.update(false, now)
 	if !uptime.IsUp(unchanged.verdict) {
-		target.outvoted.total = 0
+		target.outvoted.reset()
 	}
 
 	// Row 1: the target gives no answer, but all targets of the check that it depends on are Down,
@@ -52,10 +51,10 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	// could not run them), because a broken uplink often cuts off the name servers too.
 	becameErrored := passing == 0 && target.has((*voteState).errored) && !Unjudged(target.current())
 	hasProblem := failuresSuffice || becameErrored
-	if hasProblem && dependency != nil && dependency.down(target.node) {
+	if hasProblem && dependency != nil && dependency.down() {
 		target.endWait()
-		target.undecided.total = 0
-		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
+		target.undecided.reset()
+		return dependency.excuse()
 	}
 
 	// Row 2: enough nodes fail to make the target Down. If the check depends on another check, a
@@ -65,7 +64,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 			return unchanged
 		}
 		target.endWait()
-		target.undecided.total = 0
+		target.undecided.reset()
 		// The first answer ends row 1, while the other votes still have their old reason. The
 		// record of the outage must name that answer.
 		if target.blamesDependency() && hasAnswered {
@@ -98,7 +97,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	// while others passed, or most passing votes have a warning.
 	longOutvoted := target.outvoted.total >= partialAfter || target.reason == check.ReasonPartial
 	if failing != nil && longOutvoted {
-		target.undecided.total = 0
+		target.undecided.reset()
 		return conclusion{check.Warning, check.ReasonPartial, failing.node.Name + " fails: " + failing.cause.Message}
 	}
 	if 2*target.count((*voteState).warns) > passing {
@@ -163,22 +162,11 @@ func (t *Table) wait(target *targetState, now time.Time) bool {
 // endWait ends the wait for evidence, so that the next wait gets the full Grace.
 func (t *targetState) endWait() { t.waiting, t.dependencyPassed = time.Time{}, time.Time{} }
 
-// dependencyOf returns the check that dependsOn names. It returns nil if that check does not exist,
-// or has no target that concerns the node. So if both checks have eachNode, a pair depends only on
-// the pairs of its own node.
-func (t *Table) dependencyOf(check *checkState, node string) *checkState {
-	dependency := t.checks[spec.ObjectName{Namespace: check.Namespace, Name: check.Spec.DependsOn}]
-	if dependency == nil || len(dependency.targetsFor(node)) == 0 {
-		return nil
-	}
-	return dependency
-}
-
 // awaitDependency reports whether a target with enough failing votes must still wait before it is
 // Down. If its check depends on another check, three things must happen in this order: the target
 // fails, the dependency passes, and the target fails again. Otherwise a short outage of the
 // dependency, such as the uplink, would be recorded as an outage of the target.
-func (t *Table) awaitDependency(target *targetState, dependency *checkState, now time.Time) bool {
+func (t *Table) awaitDependency(target *targetState, dependency *scope, now time.Time) bool {
 	if dependency == nil || target.current().Verdict == check.Down {
 		return false
 	}
@@ -207,57 +195,31 @@ func (t *Table) recordAwaitedOutage(target *targetState, passing *voteState, now
 	}
 	outage := target.commonest(check.Down, (*voteState).fails)
 	// A short outage of the uplink may end before its own check is Down.
-	if dependency.hasNewFailure(target.node, target.outageStart(now)) {
-		outage = conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " has failed at the same time"}
+	if dependency.hasNewFailure(target.outageStart(now)) {
+		outage = conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.check.Name + " has failed at the same time"}
 	}
 	target.endWait()
-	target.undecided.total = 0
+	target.undecided.reset()
 	t.applyConclusion(target, outage, now)
-}
-
-// hasNewFailure reports whether a target that concerns a node has failed an attempt since a time.
-// It ignores the votes that began to fail more than Grace earlier, such as those for a dead host.
-func (c *checkState) hasNewFailure(node string, since time.Time) bool {
-	hasFailed := func(vote *voteState) bool {
-		if vote.reportsFailure() && since.Sub(vote.since) > Grace {
-			return false
-		}
-		for i := range vote.recent {
-			if attempt := vote.recent.at(i); attempt.Outcome == spec.OutcomeFailure && !attempt.Time.Before(since) {
-				return true
-			}
-		}
-		return false
-	}
-	return slices.ContainsFunc(c.targetsFor(node), func(target *targetState) bool { return target.has(hasFailed) })
 }
 
 // probeDependency asks the dependency's nodes to probe now, at most once a second. When a target of
 // the dependency has passed after this target's failure, it asks this target's failing nodes
 // to probe again.
-func (t *Table) probeDependency(target *targetState, dependency *checkState, now time.Time) {
+func (t *Table) probeDependency(target *targetState, dependency *scope, now time.Time) {
 	// Failures during the wait don't count, or a slow dependency could never catch up with them.
 	failed := spec.Earlier(target.lastFailure(), target.waiting)
-	lacksPass := func(vote *voteState) bool {
-		return !vote.passes() || vote.counted.Outcome == spec.OutcomeFailure || vote.counted.Time.Before(failed)
-	}
-	works := func(other *targetState) bool {
-		return other.count(lacksPass) < len(other.votes) && !other.suffices(lacksPass)
-	}
 	// No node can probe a push check, or a check whose attempts are errored. A wait for its pass
 	// would delay each outage by Grace.
-	others := dependency.targetsFor(target.node)
-	if slices.ContainsFunc(others, works) || !slices.ContainsFunc(others, (*targetState).canBeProbed) {
+	if attempts := dependency.attempts(); !attempts.worked.Before(failed) || !attempts.canBeProbed {
 		target.dependencyPassed = now
 		t.trigger(target, (*voteState).fails)
 		return
 	}
-	for _, other := range others {
-		if now.Sub(other.triggered) >= time.Second {
-			other.triggered = now
-			t.trigger(other, lacksPass)
-		}
-	}
+	t.triggerScope(dependency, lacksPassSince(failed), now)
+	// An attempt at the dependency wakes no other target. So this one stays awake, for at most
+	// Grace.
+	t.wake(target)
 }
 
 // lastFailure returns when the latest failed attempt began, among the nodes whose votes fail.
@@ -268,14 +230,6 @@ func (t *targetState) lastFailure() (last time.Time) {
 		}
 	}
 	return last
-}
-
-// down reports whether each target that concerns a node is Down, or is Unknown because the check's
-// own dependency is down.
-func (c *checkState) down(node string) bool {
-	return !slices.ContainsFunc(c.targetsFor(node), func(target *targetState) bool {
-		return target.current().Verdict != check.Down && target.reason != check.ReasonDependency
-	})
 }
 
 // commonest returns a verdict with the most frequent reason among the selected votes.

@@ -28,22 +28,15 @@ type Dependency struct {
 func (t *Table) Dependencies(id TargetID) iter.Seq[Dependency] {
 	return func(yield func(Dependency) bool) {
 		target := t.target(id)
-		node := target.node
 		// The API refuses a cycle of dependencies, but two concurrent edits can still create one.
 		seen := []*checkState{target.check}
-		for c := t.dependencyOf(target.check, node); c != nil && !slices.Contains(seen, c); c = t.dependencyOf(c, node) {
-			seen = append(seen, c)
-			// The targets of this check have no node, so they depend on all targets of the next
-			// one.
-			if !c.Spec.From.EachNode {
-				node = noNode
-			}
-			targets := c.targetsFor(node)
-			dependency := Dependency{Check: c.Check, Node: node, Down: c.down(node)}
+		for s := t.dependencyOf(target.check, target.node); s != nil && !slices.Contains(seen, s.check); s = t.dependencyOf(s.check, s.node) {
+			seen = append(seen, s.check)
+			dependency := Dependency{Check: s.check.Check, Node: s.node, Down: s.down()}
 			if dependency.Down {
-				dependency.BlamesNext = slices.ContainsFunc(targets, (*targetState).blamesDependency)
+				dependency.BlamesNext = s.excused > 0
 			} else {
-				dependency.Recovered = t.firstRecovery(targets, target.current().Time)
+				dependency.Recovered = t.firstRecovery(s.targets(), target.current().Time)
 			}
 			if !yield(dependency) {
 				return
@@ -53,9 +46,6 @@ func (t *Table) Dependencies(id TargetID) iter.Seq[Dependency] {
 }
 
 func (t *targetState) blamesDependency() bool { return t.reason == check.ReasonDependency }
-
-// canBeProbed reports whether a target has a node whose attempts are not errored.
-func (t *targetState) canBeProbed() bool { return t.count((*voteState).errored) < len(t.votes) }
 
 // firstRecovery returns when the first of the targets ceased to be down. It returns zero if one of
 // them has not been down since the given time.
@@ -86,19 +76,12 @@ func (t *Table) firstRecovery(targets []*targetState, since time.Time) (first ti
 // has, it asks their nodes to probe, at most once a second. A check that no node can probe counts
 // as passed.
 func (t *Table) ConfirmPass(dependency Dependency, since time.Time) bool {
-	targets := t.checks[dependency.Check.Key()].targetsFor(dependency.Node)
-	hasPassed := func(vote *voteState) bool {
-		return vote.passes() && vote.counted.Outcome != spec.OutcomeFailure && !vote.counted.Time.Before(since)
-	}
-	works := func(target *targetState) bool { return target.has(hasPassed) }
-	if slices.ContainsFunc(targets, works) || !slices.ContainsFunc(targets, (*targetState).canBeProbed) {
+	s := t.scopes[scopeID{dependency.Check.Key(), dependency.Node}]
+	attempts := s.attempts()
+	hasPassed := !attempts.passed.IsZero() && !attempts.passed.Before(since)
+	if hasPassed || !attempts.canBeProbed {
 		return true
 	}
-	for _, target := range targets {
-		if t.ticked.Sub(target.triggered) >= time.Second {
-			target.triggered = t.ticked
-			t.trigger(target, func(*voteState) bool { return true })
-		}
-	}
+	t.triggerScope(s, func(*voteState) bool { return true }, t.ticked)
 	return false
 }

@@ -26,7 +26,10 @@
 //     explains how it becomes a month's uptime. If the verdict still waits for evidence, waits.go
 //     records for how long.
 //  5. serving.go decides whether the target is ready in a Service.
-//  6. idle.go decides whether the next ticks may skip the target.
+//  6. schedule.go gives the target its next deadline. Until then, only a changed input causes
+//     another evaluation.
+//  7. counts.go updates the counters for the rules about many targets, such as those of a
+//     dependency (scope.go).
 //
 // After each tick, suspect.go looks for nodes whose own network is broken, and undoes the outages
 // that they have just caused.

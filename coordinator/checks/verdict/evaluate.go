@@ -3,6 +3,7 @@ package verdict
 import (
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/deadline"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -17,6 +18,7 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	vote := target.voteOf(node)
 	wasErrored, wasFailing := vote.errored(), vote.reportsFailure()
 	wasVote := vote.reported
+	repeatsSuccess := vote.last != nil && vote.last.Outcome == spec.OutcomeSuccess && report.Attempt.Outcome == spec.OutcomeSuccess
 	probe := &target.check.Spec.Probe
 	if vote.node.Outpost {
 		report.Since = spec.Later(report.Since, vote.earliestSince(report.Vote, probe, now))
@@ -25,6 +27,7 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 		t.recordAwaitedOutage(target, vote, now)
 	}
 	vote.apply(report, len(target.votes))
+	target.check.attempts = nil
 	// The target's first attempt gives it a slot (a position in the latency history), which changes
 	// its record. Store the record now, unless it has no transition yet. In that case, the slot is
 	// stored with the first transition.
@@ -34,8 +37,7 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	// A node with errored attempts gets another node as a substitute, so the nodes must be chosen
 	// again.
 	if vote.errored() != wasErrored && !target.isPair() {
-		target.unsettled = true
-		t.unsettled[target.check.Key()] = target.check
+		t.unsettledTargets[target] = true
 	}
 	// The vote has begun or ceased to fail. Ask the nodes that disagree to probe now, so that the
 	// verdict follows quickly.
@@ -46,12 +48,10 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	hasChanged := vote.reported != wasVote && wasVote != check.VoteMissing && vote.reported != check.VoteMissing
 	if target.isPair() && hasChanged {
 		target.check.noteChange(node, vote.reported, now)
+		t.unfinishedPairs[target.check] = true
 	}
-	// Fast path: most reports only repeat the node's vote for a target that is steadily Up (idle).
-	// They need no evaluation.
-	onlyRenewed := vote.reported == vote.effective && vote.missing(target.check, target.check.idleUntil) == ""
-	if !onlyRenewed || t.active[target] || target.check.due(t.ticked, now) {
-		t.evaluate(target, now)
+	if !repeatsSuccess || !t.onlyRenewed(target, vote, now) {
+		t.evaluate(now, target)
 	}
 	return target.id(), true
 }
@@ -63,28 +63,40 @@ func (t *Table) Tick(now time.Time) {
 	t.tickPairs()
 	t.Reassign(now)
 	t.Series.Tick(now)
-	t.activateDue(now)
-	for target := range t.active {
-		t.evaluate(target, now)
+	due := t.takeDue(now)
+	t.ticked = now.Round(0)
+	t.evaluate(now, due...)
+	for _, target := range due {
 		t.publishStart(target, now)
-		if t.active[target] {
-			target.scoreNodes()
-		}
 	}
 	t.judgeNodes(now)
 	t.dropQueryFailures()
 	t.Reassign(now)
 }
 
-// evaluate brings the verdict of a target up to date. The package comment lists its steps.
-func (t *Table) evaluate(target *targetState, now time.Time) {
+// evaluate brings the verdicts of targets up to date. It updates the counters last, so a verdict
+// does not depend on whether its dependency is earlier in the list.
+func (t *Table) evaluate(now time.Time, targets ...*targetState) {
+	for _, target := range targets {
+		t.judge(target, now)
+	}
+	for _, target := range targets {
+		t.recount(target)
+	}
+}
+
+// judge runs the steps that the package comment lists.
+func (t *Table) judge(target *targetState, now time.Time) {
+	if id := target.id(); !t.touched[id] {
+		t.touched[id] = false
+	}
 	if target.current().Time.After(now) {
 		target.past.Rewind(t.calendar, now)
 		target.rewound = now
 		t.publishRecord(target)
 	}
 	t.updateVotes(target, now)
-	t.updatePaths(target, now)
+	pathsDue := t.updatePaths(target, now)
 	if target.push != nil {
 		t.applyConclusion(target, t.decidePush(target, now), now)
 	} else {
@@ -92,7 +104,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 		t.storeWaits(target, now)
 		t.updateReady(target)
 	}
-	t.updateActive(target)
+	t.deadlines.Set(target, deadline.Next(now, pathsDue, target.nextDeadline(now)))
 }
 
 // updateVotes decides which of the reported votes count. If a node has failed only while it was

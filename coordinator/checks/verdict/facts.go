@@ -54,19 +54,27 @@ type Facts struct {
 	NodeAway time.Time
 }
 
-// Unwell returns the targets that are not Up, or have no passing vote. It skips those that have
-// nothing to observe.
+// Unwell returns the targets for which IsUnwell is true. It visits all targets.
 func (t *Table) Unwell() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
-		for target := range t.active {
-			hasEvidence := target.has((*voteState).passes) || target.push != nil
-			provenUp := target.current().Verdict == check.Up && hasEvidence
-			well := provenUp || target.reason == check.ReasonNoPing || t.scaledToZero(target.check)
-			if !well && !yield(t.factsOf(target)) {
+		for _, target := range t.handles {
+			if t.IsUnwell(target.id()) && !yield(t.factsOf(target)) {
 				return
 			}
 		}
 	}
+}
+
+// IsUnwell reports whether a target is not Up, or has no passing vote. It is false if the target
+// has nothing to observe, or does not exist.
+func (t *Table) IsUnwell(id TargetID) bool {
+	target := t.target(id)
+	if target == nil {
+		return false
+	}
+	hasEvidence := target.has((*voteState).passes) || target.push != nil
+	provenUp := target.current().Verdict == check.Up && hasEvidence
+	return !provenUp && target.reason != check.ReasonNoPing && !t.scaledToZero(target.check)
 }
 
 // Facts returns the facts about a target, or nil if it does not exist.
@@ -95,7 +103,8 @@ func (t *Table) ConcernsOnly(id TargetID, nodes map[string]bool) bool {
 
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
-		ID: target.id(), Check: target.checkAt(t.ticked), State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
+		ID: target.id(), Check: target.checkAt(t.ticked), State: target.current(), Rewound: target.rewound,
+		Undecided: target.undecided.totalAt(t.ticked),
 		Confirmed: target.confirmed(), ExpiringCertificate: target.expiringCertificate(),
 		Nodes:   len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),

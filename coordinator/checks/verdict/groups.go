@@ -34,6 +34,11 @@ func (t *Table) UpdateGroups() (changed bool) {
 	groups = groups[:min(len(groups), maxGroups)]
 	changed = !slices.Equal(groups, t.Groups)
 	t.Groups = groups
+	if changed {
+		for _, c := range t.eachNodeChecks {
+			t.wake(c.targetsOn(noNode)...)
+		}
+	}
 	return changed
 }
 

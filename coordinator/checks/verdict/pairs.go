@@ -59,6 +59,7 @@ func (c *checkState) targetsFor(node string) []*targetState {
 func (t *Table) registerEachNode(c *checkState) {
 	if !c.Spec.From.EachNode {
 		c.leftOut = 0
+		delete(t.unfinishedPairs, c)
 		delete(t.eachNodeChecks, c.Key())
 	} else if t.eachNodeChecks[c.Key()] == nil {
 		c.pool = nil
@@ -117,6 +118,9 @@ func (t *Table) admitNodes(c *checkState) (nodes []string, leftOut int) {
 func (t *Table) reassignPairs(c *checkState, now time.Time) {
 	nodes, leftOut := t.admitNodes(c)
 	c.leftOut = leftOut
+	if leftOut > 0 {
+		t.unfinishedPairs[c] = true
+	}
 	for _, target := range c.targets {
 		if _, stays := slices.BinarySearch(nodes, target.node); !stays {
 			t.remove(target, len(c.targets), now)
@@ -128,7 +132,7 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 		if target == nil {
 			target = t.newTarget(c, id, nil, now)
 			t.renewHandle(target)
-			t.setActive(target, true)
+			t.recount(target)
 			t.publish(target)
 		}
 		targets = append(targets, target)
@@ -145,15 +149,17 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 	}
 }
 
-// tickPairs does the periodic work for the checks with eachNode.
+// tickPairs continues the sweeps, and looks for room for the nodes that are left out.
 func (t *Table) tickPairs() {
-	for _, c := range t.eachNodeChecks {
+	for c := range t.unfinishedPairs {
 		// The placeholders are included in Len, and take as much room as the pairs of one more
 		// node.
 		if c.leftOut > 0 && t.Len() <= t.maxTargets {
 			t.unsettled[c.Key()] = c
 		}
-		t.continueSweeps(c)
+		if sweeping := t.continueSweeps(c); !sweeping && c.leftOut == 0 {
+			delete(t.unfinishedPairs, c)
+		}
 	}
 }
 

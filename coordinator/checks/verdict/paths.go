@@ -27,12 +27,19 @@ func (t *Table) TakeTraceRequests() []TraceRequest {
 // ObservePath applies a node's response to a TraceRequest. The votes show the path after the next
 // Tick.
 func (t *Table) ObservePath(node string, handle uint64, path check.Path) {
-	t.traces.Observe(node, handle, path)
+	if !t.traces.Observe(node, handle, path) {
+		return
+	}
+	for target := range t.nodes[node].tracing {
+		if !target.voteOf(node).evidence.Running() {
+			t.wake(target)
+		}
+	}
 }
 
 // updatePaths passes a target's votes to package paths. It queues the requests for traces, and
-// publishes the new paths.
-func (t *Table) updatePaths(target *targetState, now time.Time) {
+// publishes the new paths. It returns the result of paths.Tracker.NextUpdate.
+func (t *Table) updatePaths(target *targetState, now time.Time) time.Time {
 	votes := t.pathVotes[:0]
 	for _, vote := range target.votes {
 		votes = append(votes, paths.Vote{
@@ -48,6 +55,11 @@ func (t *Table) updatePaths(target *targetState, now time.Time) {
 	for i, vote := range target.votes {
 		shownBefore := vote.evidence.Path()
 		vote.evidence = votes[i].Evidence
+		if vote.evidence.Running() {
+			vote.node.tracing[target] = true
+		} else {
+			delete(vote.node.tracing, target)
+		}
 		if vote.evidence.Path() == shownBefore {
 			continue
 		}
@@ -61,6 +73,7 @@ func (t *Table) updatePaths(target *targetState, now time.Time) {
 			t.publishRecord(target)
 		}
 	}
+	return t.traces.NextUpdate(votes, now)
 }
 
 // storedVote returns the votes of the current transition, and the index of a node's vote in them.

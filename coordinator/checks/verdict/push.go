@@ -75,10 +75,8 @@ func (t *Table) setTokenUsers(token string, targets []*targetState) {
 	})
 	t.tokenUsers[token] = targets
 	// If several checks have the same token, only the oldest gets the pings. That may have just
-	// changed from the second target in the list to the first, so make the next Tick evaluate both.
-	for _, target := range targets[:min(2, len(targets))] {
-		target.check.idleUntil = time.Time{}
-	}
+	// changed.
+	t.wake(targets...)
 }
 
 // PushTarget returns the target that gets the pings for a token. The argument is the result of
@@ -97,7 +95,7 @@ func (t *Table) NotePingGap(gap push.Gap) {
 	t.lastPingGap = gap
 	for _, targets := range t.tokenUsers {
 		targets[0].push.job.NoteGap(gap)
-		targets[0].check.idleUntil = time.Time{}
+		t.wake(targets[0])
 	}
 }
 
@@ -135,7 +133,7 @@ func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.A
 		t.judgeJobAt(target, overdue, now)
 	}
 	t.publish(target)
-	t.evaluate(target, now)
+	t.evaluate(now, target)
 	return receipt.Attempt
 }
 
@@ -144,7 +142,7 @@ func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.A
 func (t *Table) NoteRefusedPing(id TargetID, reason string, arrived, now time.Time) {
 	target := t.target(id)
 	target.push.job.NoteRefusal(reason, arrived)
-	t.evaluate(target, now)
+	t.evaluate(now, target)
 }
 
 // judgeJobAt brings the verdict of a push check up to a time in the past. It does not go back
@@ -195,8 +193,8 @@ func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 	}
 	verdict, reason, message := job.Verdict(now)
 	dependency := t.dependencyOf(target.check, noNode)
-	if reason == check.ReasonLate && dependency != nil && dependency.down(noNode) {
-		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
+	if reason == check.ReasonLate && dependency != nil && dependency.down() {
+		return dependency.excuse()
 	}
 	return conclusion{verdict, reason, message}
 }

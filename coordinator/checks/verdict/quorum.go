@@ -106,7 +106,7 @@ func (t *targetState) failedBeforeReturnOf(node *nodeState) bool {
 // each failing node makes at least one new attempt.
 func (t *targetState) updateRetryWait(now time.Time) {
 	if t.count((*voteState).fails) < t.quorum() {
-		t.retryWait = stopwatch{}
+		t.retryWait.reset()
 		return
 	}
 	waits := t.has(func(vote *voteState) bool {

@@ -328,11 +328,8 @@ func addVotes(status *check.Status, votes []check.NodeVote) {
 // Verdicts returns the number of targets with each verdict.
 func (t *Table) Verdicts() map[string]int32 {
 	counts := map[string]int32{}
-	if idle := t.Len() - len(t.active); idle > 0 {
-		counts[string(check.Up)] = int32(idle)
-	}
-	for target := range t.active {
-		counts[string(target.current().Verdict)]++
+	for verdict, count := range t.verdicts {
+		counts[string(verdict)] = int32(count)
 	}
 	return counts
 }

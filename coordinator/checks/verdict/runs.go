@@ -51,5 +51,5 @@ func (t *Table) TakeAlertEnd(id TargetID) bool {
 func (t *Table) IgnoreFailures(id TargetID) {
 	target := t.target(id)
 	target.push.job.ClearFailures()
-	t.setActive(target, true)
+	t.wake(target)
 }

@@ -153,18 +153,16 @@ func (t *targetState) lastPassInside() (last time.Time) {
 
 // dropQueryFailures takes the endpoints that answer the user's query with an error, after another
 // endpoint has passed later than that. So a query that fails everywhere takes no endpoint, although
-// its targets are probed one after another.
+// its targets are probed one after another. It visits only the checks that have both kinds of
+// endpoints, after an evaluation of one of their targets.
 func (t *Table) dropQueryFailures() {
-	failing := map[*checkState][]*targetState{}
-	for target := range t.active {
-		if target.ready && target.failsInside(queryFailure) {
-			failing[target.check] = append(failing[target.check], target)
-		}
-	}
-	for c, targets := range failing {
+	for c := range t.mixedQueries {
 		served := c.lastServed()
 		var awaited time.Time
-		for _, target := range targets {
+		for _, target := range c.targets {
+			if !target.share.failsQuery {
+				continue
+			}
 			since := target.find(func(vote *voteState) bool { return vote.fails() && target.speaksForPods(vote) }).since
 			if served.After(since) {
 				t.setReady(target, false)
@@ -176,6 +174,7 @@ func (t *Table) dropQueryFailures() {
 			t.trigger(other, func(vote *voteState) bool { return other.ready && vote.passes() && !vote.last.Time.After(awaited) })
 		}
 	}
+	clear(t.mixedQueries)
 }
 
 // lastServed returns the latest time since which all targets of one ready address have passed.

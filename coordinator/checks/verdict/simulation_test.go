@@ -157,7 +157,7 @@ func (s *simulation) checkAssignments() {
 	for _, g := range s.table.checks[idOf("web", 0).Check].targets {
 		want := g.check.pool.Choose(g.hash, g.check.size(), g.unsound)
 		lacksVote := func(n *voters.Candidate) bool { return g.voteOf(n.Name) == nil }
-		if !g.unsettled && (len(want) != len(g.votes) || slices.ContainsFunc(want, lacksVote)) {
+		if !s.table.unsettledTargets[g] && (len(want) != len(g.votes) || slices.ContainsFunc(want, lacksVote)) {
 			s.t.Fatalf("%s has the votes %+v, want %d others", g.url, g.nodeVotes(s.now), len(want))
 		}
 	}

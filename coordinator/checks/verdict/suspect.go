@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -33,40 +34,57 @@ type suspicion struct {
 	// nothing about this node. agreed is the number of those targets that this node reaches too.
 	// outvoted is the number at which it fails.
 	agreed, outvoted int
-	outvotedHosts    []string // at most suspectHosts
-	// idleVotes counts the node's votes for idle targets, which are those that all their nodes
-	// reach. These votes belong in the count agreed.
-	// They need their own counter, because Tick skips idle targets and does not call scoreNodes for
-	// them.
-	idleVotes int
+	// outvotedHosts divides outvoted by the targets' hosts.
+	outvotedHosts map[string]int
 }
 
-// scoreNodes counts, for each node of the target, whether it agrees with a passing majority. It
-// uses the votes as the nodes have reported them.
+// score is what one vote proves about its node.
+type score int8
+
+const (
+	provesNothing score = iota
+	agrees
+	isOutvoted
+)
+
+// setScore replaces the vote's part of its node's counters. host is that of the target.
+func (v *voteState) setScore(next score, host string) {
+	if next != v.score {
+		v.node.addScore(v.score, host, -1)
+		v.node.addScore(next, host, 1)
+		v.score = next
+	}
+}
+
+func (s *suspicion) addScore(score score, host string, sign int) {
+	switch score {
+	case provesNothing:
+	case agrees:
+		s.agreed += sign
+	case isOutvoted:
+		s.outvoted += sign
+		addCount(s.outvotedHosts, host, sign)
+	}
+}
+
+// scoreOf returns whether a vote agrees with a passing majority. It uses the vote as the node has
+// reported it.
 // The effective vote of a suspect node is always missing, and could never show that the node has
 // recovered.
 //
 // A pair has no other node to compare with, so it counts neither for nor against its node.
-func (t *targetState) scoreNodes() {
-	if t.isPair() {
-		return
+func (t *targetState) scoreOf(vote *voteState) score {
+	switch {
+	case t.isPair() || 2*t.count((*voteState).passes) <= t.size():
+		return provesNothing
+	case !vote.node.Ready || vote.reported == check.VoteMissing || vote.failedOffline():
+		return provesNothing
+	case vote.reported != check.VoteFail:
+		return agrees
+	case 2*t.count(vote.contradictedBy) > t.size():
+		return isOutvoted
 	}
-	if 2*t.count((*voteState).passes) <= t.size() {
-		return
-	}
-	for _, vote := range t.votes {
-		switch node := vote.node; {
-		case !node.Ready || vote.reported == check.VoteMissing || vote.failedOffline():
-			continue
-		case vote.reported != check.VoteFail:
-			node.agreed++
-		case 2*t.count(vote.contradictedBy) > t.size():
-			node.outvoted++
-			if len(node.outvotedHosts) < suspectHosts && !slices.Contains(node.outvotedHosts, t.host) {
-				node.outvotedHosts = append(node.outvotedHosts, t.host)
-			}
-		}
-	}
+	return provesNothing
 }
 
 // contradictedBy reports whether another node has passed at the same time as this vote's node has
@@ -79,27 +97,23 @@ func (v *voteState) contradictedBy(other *voteState) bool {
 	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(spec.Later(other.since, other.node.Connected))
 }
 
-// judgeNodes decides which nodes are suspect (seem to have a broken network), and resets their
-// counters. It cancels the outages that new suspects have caused only after all nodes are judged,
+// judgeNodes decides which nodes are suspect (seem to have a broken network).
+// It cancels the outages that new suspects have caused only after all nodes are judged,
 // so the order of the nodes has no effect.
 func (t *Table) judgeNodes(now time.Time) {
 	var newSuspects []*nodeState
 	for _, node := range t.nodes {
-		node.agreed += node.idleVotes
 		if node.outvoted > 0 && 3*node.outvoted >= node.agreed {
 			node.lastDoubt = now
 		}
 		switch {
-		case !node.Suspect() && len(node.outvotedHosts) == suspectHosts && node.outvoted >= node.agreed:
+		case !node.Suspect() && len(node.outvotedHosts) >= suspectHosts && node.outvoted >= node.agreed:
 			t.fleet.SetSuspect(node.Candidate, now)
 			newSuspects = append(newSuspects, node)
 		case node.Suspect() && now.Sub(node.lastDoubt) >= clearAfter:
 			t.fleet.SetSuspect(node.Candidate, time.Time{})
 			node.cleared = true
 		}
-		node.agreed = 0
-		node.outvoted = 0
-		node.outvotedHosts = nil
 	}
 	for _, node := range newSuspects {
 		t.cancelOutages(node, now)
@@ -109,20 +123,17 @@ func (t *Table) judgeNodes(now time.Time) {
 // cancelOutages is called when a node has become suspect, so that its votes no longer count. It
 // undoes each recent outage that has too few failing votes without the suspect nodes.
 func (t *Table) cancelOutages(node *nodeState, now time.Time) {
-	for c := range node.checks {
+	for _, target := range slices.SortedFunc(maps.Keys(node.targets), compareHandles) {
 		// The votes of pairs still count.
-		for _, target := range c.targetsOn(noNode) {
-			vote := target.voteOf(node.Name)
-			if vote == nil || !vote.fails() {
-				continue
-			}
-			trustedFailure := func(other *voteState) bool { return other.fails() && !other.node.Suspect() }
-			recentlyDown := target.current().Verdict == check.Down && now.Sub(target.decided) < cancelWithin
-			if recentlyDown && !target.suffices(trustedFailure) {
-				t.undoTransition(target)
-			}
-			t.evaluate(target, now)
+		if target.isPair() || !target.voteOf(node.Name).fails() {
+			continue
 		}
+		trustedFailure := func(other *voteState) bool { return other.fails() && !other.node.Suspect() }
+		recentlyDown := target.current().Verdict == check.Down && now.Sub(target.decided) < cancelWithin
+		if recentlyDown && !target.suffices(trustedFailure) {
+			t.undoTransition(target)
+		}
+		t.evaluate(now, target)
 	}
 }
 
@@ -157,6 +168,6 @@ func (t *Table) InheritSuspect(name string, agreed time.Duration, now time.Time)
 	if node := t.nodes[name]; node != nil && !node.Suspect() && !node.cleared {
 		t.fleet.SetSuspect(node.Candidate, now)
 		node.lastDoubt = now.Add(-agreed)
-		node.expireChecks()
+		t.wakeTargetsOf(node)
 	}
 }

@@ -53,13 +53,15 @@ func (c *checkState) noteChange(node string, vote check.Vote, now time.Time) {
 }
 
 // continueSweeps triggers the next targets of a check's running sweeps. It skips those that already
-// have the sweep's vote.
-func (t *Table) continueSweeps(c *checkState) {
+// have the sweep's vote. It reports whether a sweep still runs.
+func (t *Table) continueSweeps(c *checkState) (sweeping bool) {
 	for swept, s := range c.sweeps {
 		end := min(s.pending, len(c.targets))
 		s.pending = max(0, end-len(c.targets)/sweepTicks-1)
 		for _, target := range c.targets[s.pending:end] {
 			t.trigger(target, func(vote *voteState) bool { return vote.reported != swept })
 		}
+		sweeping = sweeping || s.pending > 0
 	}
+	return sweeping
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/deadline"
 	"github.com/musterhq/muster/coordinator/checks/paths"
 	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/series"
@@ -31,11 +32,15 @@ type Table struct {
 	fleet    *voters.Fleet
 	calendar uptime.Calendar
 	changes  Changes
+	// touched is the next result of TakeTouched.
+	touched map[TargetID]bool
 
 	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table
 	// has maxTargets targets.
 	eachNodeChecks map[spec.ObjectName]*checkState
 	maxTargets     int
+	// unfinishedPairs has those of them for which tickPairs has work.
+	unfinishedPairs map[*checkState]bool
 	// Groups has the sorted IDs of those checks whose latest nodes were all ephemeral. The caller
 	// stores it; see UpdateGroups.
 	Groups []uint64
@@ -53,9 +58,21 @@ type Table struct {
 	// pathVotes is a buffer for updatePaths, so that an evaluation allocates nothing.
 	pathVotes []paths.Vote
 
-	// active has the targets that each Tick evaluates. The other targets are idle: they are
-	// steadily Up. See updateActive.
-	active map[*targetState]bool
+	// awake has the targets that the next Tick evaluates; see schedule.go.
+	awake     map[*targetState]bool
+	deadlines deadline.Queue[*targetState]
+	// verdicts counts the targets; see counts.go.
+	verdicts map[check.Verdict]int
+	// mixedQueries has the checks for the next dropQueryFailures.
+	mixedQueries map[*checkState]bool
+
+	scopes map[scopeID]*scope
+	// changedScopes has the scopes that were added or removed since the last Tick, or have begun or
+	// ceased to be down.
+	changedScopes map[scopeID]bool
+	// dependents has the checks by the name of their dependency, which need not exist.
+	dependents map[spec.ObjectName]map[*checkState]bool
+
 	// recentStep is from the last call of SetClock.
 	recentStep push.ClockStep
 	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with
@@ -63,14 +80,16 @@ type Table struct {
 	ticked time.Time
 
 	lastHandle uint64
-	// unsettled has the checks with a target whose nodes the next Reassign must choose again.
-	unsettled map[spec.ObjectName]*checkState
+	// unsettled and unsettledTargets have the checks and the single targets whose nodes the next
+	// Reassign must choose again.
+	unsettled        map[spec.ObjectName]*checkState
+	unsettledTargets map[*targetState]bool
 }
 
 type nodeState struct {
 	*voters.Candidate
-	// checks counts the node's targets per check.
-	checks map[*checkState]int
+	// targets has the targets that the node probes. tracing has those that wait for its trace.
+	targets, tracing map[*targetState]bool
 	suspicion
 }
 
@@ -87,17 +106,21 @@ type checkState struct {
 	// nodes for whose pairs there is no room.
 	leftOut int
 	sweeps  map[check.Vote]*sweep
-	// idleUntil is when the check's idle (steadily Up) targets need their next evaluation. None of
-	// their votes expires before that time.
-	idleUntil time.Time
+	// queryFailures and serving count the targets with share.failsQuery and share.serves.
+	queryFailures, serving int
+	// attempts caches scope.attempts by node. Each report and each change of a target clears it.
+	attempts map[string]*scopeAttempts
 }
 
 // New returns an empty Table.
 func New() *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{},
-		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, changes: newChanges(),
+		unsettled: map[spec.ObjectName]*checkState{}, unsettledTargets: map[*targetState]bool{}, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
+		awake: map[*targetState]bool{}, verdicts: map[check.Verdict]int{}, touched: map[TargetID]bool{},
+		unfinishedPairs: map[*checkState]bool{}, mixedQueries: map[*checkState]bool{},
+		scopes: map[scopeID]*scope{}, changedScopes: map[scopeID]bool{}, dependents: map[spec.ObjectName]map[*checkState]bool{},
 		Archive: report.NewArchive(), fleet: voters.NewFleet(),
 		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
@@ -106,16 +129,18 @@ func New() *Table {
 // SetGaps replaces the intervals in which no coordinator ran. They are in steady time.
 func (t *Table) SetGaps(gaps []uptime.Gap) {
 	t.calendar = uptime.Calendar{Gaps: gaps}.WithOffset(t.calendar.Offset)
+	t.WakeAll()
 }
 
 // SetNode adds or updates a node; see voters.Fleet.Set.
 func (t *Table) SetNode(update voters.Node, now time.Time) {
 	node := t.nodes[update.Name]
 	if node == nil {
-		node = &nodeState{checks: map[*checkState]int{}}
+		node = &nodeState{targets: map[*targetState]bool{}, tracing: map[*targetState]bool{}}
+		node.outvotedHosts = map[string]int{}
 		t.nodes[update.Name] = node
-	} else if node.Ready && !update.Ready {
-		node.expireChecks()
+	} else if !reflect.DeepEqual(node.Node, update) {
+		t.wakeTargetsOf(node)
 	}
 	node.Candidate = t.fleet.Set(update, now)
 }
@@ -124,7 +149,7 @@ func (t *Table) SetNode(update voters.Node, now time.Time) {
 func (t *Table) RemoveNode(name string) {
 	if node := t.nodes[name]; node != nil {
 		t.fleet.Remove(node.Candidate)
-		node.expireChecks()
+		t.wakeTargetsOf(node)
 		delete(t.nodes, name)
 		t.traces.RemoveNode(name)
 	}
@@ -149,13 +174,18 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 	nodes := t.nodesToKeep(check, update, stored)
 	successors := check.successorsIn(update)
 	serving := t.Serving(update.Key())
+	t.removeDependent(check)
 	check.Check = update
+	t.addDependent(check)
 	check.secrets = secrets
 	check.pausedUntil = update.PausedUntil()
 	check.absence = absenceOf(update)
 	check.poolKey = voters.PoolKey(update)
 	t.unsettled[check.Key()] = check
 	t.registerEachNode(check)
+	if switched {
+		t.changedScopes[scopeID{check.Key(), noNode}] = true
+	}
 
 	removed := map[TargetID]*targetState{}
 	var previousPush *pushTarget
@@ -181,7 +211,6 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		if outdated || target.handle == 0 {
 			t.renewHandle(target)
 		}
-		target.unsettled = true
 		check.targets = append(check.targets, target)
 		t.publish(target) // the check's labels may have changed
 	}
@@ -194,6 +223,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 	for _, target := range check.targets {
 		t.Series.Claim(&target.position)
 		t.addPush(target, previousPush, now)
+		t.setShare(target, target.verdictShare())
 	}
 }
 
@@ -226,6 +256,9 @@ func (t *Table) RemoveCheck(name spec.ObjectName, now time.Time) {
 		delete(t.checks, name)
 		delete(t.unsettled, name)
 		delete(t.eachNodeChecks, name)
+		delete(t.unfinishedPairs, check)
+		delete(t.mixedQueries, check)
+		t.removeDependent(check)
 	}
 }
 
@@ -241,6 +274,7 @@ func (t *Table) renewHandle(target *targetState) {
 // of checkState.targets, which has had the given number of targets.
 func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
+	t.setShare(target, share{})
 	t.Series.Release(&target.position)
 	t.Archive.HoldRemoved(t.snapshot(target.id(), target.past, targets, now))
 	t.publishRecord(target)
@@ -251,7 +285,9 @@ func (t *Table) drop(target *targetState) {
 	hadResult := target.has(func(vote *voteState) bool { return vote.effective != check.VoteMissing })
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
-	delete(t.active, target)
+	delete(t.awake, target)
+	delete(t.unsettledTargets, target)
+	t.deadlines.Set(target, time.Time{})
 	// A target without enough votes keeps its old verdict for a limited time. Restart that time
 	// only if the old nodes have voted. Otherwise a series of quick edits would keep the old
 	// verdict forever.

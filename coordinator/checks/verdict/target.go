@@ -43,8 +43,8 @@ type targetState struct {
 	node string
 	// push is nil unless the check is a push check.
 	push *pushTarget
-	// unsettled means that the target's nodes must be chosen again.
-	unsettled bool
+	// share is what the target has added to the counters.
+	share share
 
 	// These four fields are what Table.Record returns for the store. storedJob is nil unless the
 	// check is a push check.
@@ -76,9 +76,6 @@ type targetState struct {
 	// dependencyPassed is when the check that this target depends on was seen to pass, during the
 	// current wait for evidence. It is zero if that has not happened.
 	dependencyPassed time.Time
-	// triggered is when the target's nodes were last asked to probe at once, because a target that
-	// depends on it was failing.
-	triggered time.Time
 	// undecided measures how long votes have failed without leading to a verdict. outvoted measures
 	// how long one vote has failed while another has passed.
 	undecided, outvoted stopwatch

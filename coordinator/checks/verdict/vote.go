@@ -35,6 +35,8 @@ type voteState struct {
 	recent               recentAttempts
 	// evidence has the path that the vote shows.
 	evidence paths.Evidence
+	// score is what the vote has added to the counters of its node.
+	score score
 }
 
 // apply stores the reported vote, and keeps the attempt as evidence. nodes is the number of the
@@ -114,6 +116,19 @@ func (v *voteState) flaky() bool { return v.warns() && v.cause.Reason == check.R
 func (v *voteState) errored() bool { return v.last != nil && v.last.Outcome == spec.OutcomeErrored }
 
 func (v *voteState) denied() bool { return v.errored() && v.last.Reason == check.ReasonDenied }
+
+// lastPass returns when the node's latest counted attempt began, if both that attempt and the vote
+// pass. Otherwise it returns zero.
+func (v *voteState) lastPass() time.Time {
+	if !v.passes() || v.counted.Outcome == spec.OutcomeFailure {
+		return time.Time{}
+	}
+	return v.counted.Time
+}
+
+func lacksPassSince(since time.Time) func(*voteState) bool {
+	return func(vote *voteState) bool { return vote.lastPass().Before(since) }
+}
 
 // failedOffline reports whether the vote fails, but only because of attempts from before the node
 // connected. The node's own link may have been down then.
@@ -195,6 +210,16 @@ func (r *recentAttempts) at(i int) *check.Attempt {
 	attempt.Time = time.Unix(0, recent[i].unixNano)
 	attempt.Duration = recent[i].duration
 	return &attempt
+}
+
+// lastFailure returns when the latest failed attempt began, or zero.
+func (r *recentAttempts) lastFailure() time.Time {
+	for _, recent := range slices.Backward(*r) {
+		if recent.rest != nil && recent.rest.Outcome == spec.OutcomeFailure {
+			return time.Unix(0, recent.unixNano)
+		}
+	}
+	return time.Time{}
 }
 
 func withoutTimes(attempt check.Attempt) check.Attempt {

@@ -3,6 +3,7 @@ package verdict
 import (
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/deadline"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -49,6 +50,25 @@ func (t *Table) storeWaits(target *targetState, now time.Time) {
 	t.publishRecord(target)
 }
 
+// nextStepOfWaits returns when one of the target's waits ends, is forgotten, or has progress to
+// store. It returns zero if that never happens.
+func (t *targetState) nextStepOfWaits(now time.Time) (next time.Time) {
+	if !t.waiting.IsZero() {
+		next = nextStep(now.Sub(t.waiting), Grace, now)
+	}
+	return deadline.Next(now, next,
+		t.undecided.nextStep(Grace), t.outvoted.nextStep(partialAfter), t.firstVote.nextStep(Grace), t.retryWait.nextStep(t.check.voteLifetime()))
+}
+
+// nextStep returns when a running wait reaches its next waitStep or its limit. It returns zero
+// after the limit.
+func nextStep(waited, limit time.Duration, now time.Time) time.Time {
+	if waited >= limit {
+		return time.Time{}
+	}
+	return now.Add(min(waited.Truncate(waitStep)+waitStep, limit) - waited)
+}
+
 // resumeWaits continues the waits that an earlier leader has stored.
 func (t *targetState) resumeWaits(now time.Time) {
 	stored := t.storedWaits
@@ -65,7 +85,7 @@ func (t *targetState) resumeWaits(now time.Time) {
 type stopwatch struct {
 	total   time.Duration
 	running bool
-	// lastRun is the latest time at which the condition held.
+	// lastRun is the latest time at which the condition held, as of the last update.
 	lastRun time.Time
 }
 
@@ -73,18 +93,32 @@ func (s *stopwatch) update(holds bool, now time.Time) {
 	if !holds && !s.running {
 		return
 	}
-	if elapsed := now.Sub(s.lastRun); elapsed >= forgetAfter {
-		s.total = 0
-	} else if s.running {
-		s.total += elapsed
-	}
+	s.total = s.totalAt(now)
 	s.running = holds
 	s.lastRun = now
 }
 
+// reset also stops the stopwatch. The next update may come much later, and must not add that time.
+func (s *stopwatch) reset() { *s = stopwatch{} }
+
+// nextStep returns when the total reaches its next waitStep or the limit, or is forgotten. It
+// returns zero if none of that happens.
+func (s *stopwatch) nextStep(limit time.Duration) time.Time {
+	switch {
+	case s.running:
+		return nextStep(s.total, limit, s.lastRun)
+	case s.total != 0:
+		return s.lastRun.Add(forgetAfter)
+	}
+	return time.Time{}
+}
+
 // totalAt returns the total with which the stopwatch would go on at the given time.
 func (s *stopwatch) totalAt(now time.Time) time.Duration {
-	if now.Sub(s.lastRun) >= forgetAfter {
+	switch elapsed := now.Sub(s.lastRun); {
+	case s.running:
+		return s.total + max(0, elapsed)
+	case elapsed >= forgetAfter:
 		return 0
 	}
 	return s.total

@@ -141,14 +141,19 @@ func (f *Fleet) move(node *Candidate) {
 
 // Await keeps the targets of nodes that are about to reconnect from being assigned to other nodes.
 // After a change of the leader, nodes reconnect in batches. Without Await, the first batch would
-// get the targets of the whole fleet.
-func (f *Fleet) Await(returning func(node string) bool, now time.Time) {
+// get the targets of the whole fleet. It returns the nodes whose field Returning has changed.
+func (f *Fleet) Await(returning func(node string) bool, now time.Time) (changed []string) {
 	for name, node := range f.nodes {
+		was := node.Returning
 		node.Returning = !node.Ready && !node.Outpost && node.Available && returning(name)
 		if node.Returning {
 			node.unready = now
 		}
+		if node.Returning != was {
+			changed = append(changed, name)
+		}
 	}
+	return changed
 }
 
 // Refresh begins a round. It decides which nodes are available now, and returns those that have
