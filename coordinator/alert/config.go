@@ -101,7 +101,10 @@ func (c *Config) queues() (all []*queue) {
 			for _, r := range parsed {
 				id := string(kind) + "/" + r.ID
 				if byID[id] == nil {
-					byID[id] = &queue{Receiver: r, id: id, invalid: err, settings: map[string]receiver.Setting{}, woken: make(chan struct{}, 1)}
+					byID[id] = &queue{
+						Receiver: r, id: id, invalid: err, settings: map[string]receiver.Setting{}, woken: make(chan struct{}, 1),
+						active: map[rules.Key]*record{},
+					}
 					all = append(all, byID[id])
 				}
 				byID[id].settings[r.Name] = receiver.NewSetting(kind, setting)

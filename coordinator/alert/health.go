@@ -184,20 +184,13 @@ func (a *Alerter) heartbeatProblem() stopReason {
 	if a.leaderFlaps && a.now().Sub(a.started) < minHeartbeatTerm {
 		return termTooShort
 	}
+	if len(a.names) == 0 && a.needsReceiverLocked() {
+		return noReceiver
+	}
 	now := a.now()
-	for key, r := range a.records {
-		if r.Silenced.All && r.Alert.Firing() {
-			continue
-		}
-		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no
-		// person. The exception is NotificationsFailing, which can then only be about a failed
-		// heartbeat. Only a successful heartbeat ends that alert, so stopping the heartbeat would
-		// keep it firing forever.
-		if len(a.names) == 0 && key.Name != rules.NotificationsFailing {
-			return noReceiver
-		}
-		for _, q := range a.queues {
-			if r.waitsFor(q) && now.Sub(r.Deliveries[q.id].Since) >= maxWait {
+	for _, q := range a.queues {
+		for _, r := range q.active {
+			if !r.firesSilently() && r.waitsFor(q) && now.Sub(r.Deliveries[q.id].Since) >= maxWait {
 				return notificationsWait
 			}
 		}
@@ -208,6 +201,19 @@ func (a *Alerter) heartbeatProblem() stopReason {
 		return clusterEmpty
 	}
 	return ""
+}
+
+// needsReceiverLocked reports whether an alert should reach a person. It is for a cluster without
+// receivers, where NotificationsFailing can only be about a failed heartbeat. That alert does not
+// count: only a successful heartbeat ends it, so stopping the heartbeat would keep it firing
+// forever.
+func (a *Alerter) needsReceiverLocked() bool {
+	for key, r := range a.records {
+		if !r.firesSilently() && key.Name != rules.NotificationsFailing {
+			return true
+		}
+	}
+	return false
 }
 
 // Receivers describes all receivers and heartbeats. A URL with several names is listed once for
@@ -246,7 +252,7 @@ func (a *Alerter) status(q *queue, name string, namedBy map[receiver.Setting][]s
 }
 
 func (a *Alerter) pendingLocked(q *queue) (count int) {
-	for _, r := range a.records {
+	for _, r := range q.active {
 		if r.waitsFor(q) {
 			count++
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -42,6 +43,8 @@ type queue struct {
 
 	// Only the queue's goroutine uses these fields.
 	schedule delivery.Schedule
+	// nextReminder is the earliest time at which a record outside of active may need a reminder.
+	nextReminder time.Time
 	// firstPause is the rest of a pause that the receiver has asked an earlier leader for. It is
 	// not positive if there is none.
 	firstPause time.Duration
@@ -57,6 +60,9 @@ type queue struct {
 
 	// Alerter.mu guards these fields.
 	health
+	// active has the entries of Alerter.records that may need more than a reminder: those that wait
+	// for this receiver, have ended, or have changed since the last call of Alerter.due.
+	active map[rules.Key]*record
 	// retrying is true if a delivery by this leader has failed and will be retried, and during
 	// firstPause.
 	retrying bool
@@ -207,9 +213,45 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		Alertmanager: q.Kind == receiver.Alertmanager, Collects: q.Collects, RepeatInterval: a.cfg.RepeatInterval,
 		Failing: q.Error != "", Retrying: q.retrying,
 	}
-	var records []*record
-	var open []delivery.Notification
-	for _, r := range a.records {
+	records, open := a.reviewLocked(q, to, q.active, now)
+	plan := delivery.Due(to, q.schedule, open, now)
+	q.nextReminder = spec.Earlier(q.nextReminder, plan.NextReminder)
+	// Reminders are sent together, so all records matter as soon as one reminder may be due.
+	if !q.nextReminder.After(now) {
+		records, open = a.reviewLocked(q, to, a.records, now)
+		plan = delivery.Due(to, q.schedule, open, now)
+		q.nextReminder = plan.NextReminder
+	}
+	q.schedule = plan.Schedule
+	idle := true
+	for i, r := range records {
+		switch plan.Reasons[i] {
+		case delivery.UpToDate:
+			continue
+		case delivery.Collecting:
+		case delivery.SendChange:
+			changes = append(changes, notification{*r, open[i].State, r, delivery.SendsFiring(to, open[i], now)})
+		case delivery.SendReminder:
+			reminders = append(reminders, notification{*r, open[i].State, r, delivery.SendsFiring(to, open[i], now)})
+		}
+		idle = false
+	}
+	if idle && !a.needsTestLocked(q) {
+		q.retrying = false
+	}
+	return changes, reminders, spec.Earlier(plan.Next, q.nextReminder)
+}
+
+// reviewLocked returns the candidates that a receiver may still get, each with its facts. It
+// applies the ends of holds and of deliveries, and prunes q.active.
+func (a *Alerter) reviewLocked(
+	q *queue, to delivery.Receiver, candidates map[rules.Key]*record, now time.Time,
+) (records []*record, open []delivery.Notification) {
+	open = make([]delivery.Notification, 0, len(candidates))
+	for key, r := range candidates {
+		if r.Alert.Firing() && !r.waitsFor(q) {
+			delete(q.active, key)
+		}
 		state, ok := r.Deliveries[q.id]
 		if !ok || state.Finished || r.withholds(q) {
 			continue
@@ -237,26 +279,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		records = append(records, r)
 		open = append(open, n)
 	}
-
-	plan := delivery.Due(to, q.schedule, open, now)
-	q.schedule = plan.Schedule
-	idle := true
-	for i, r := range records {
-		switch plan.Reasons[i] {
-		case delivery.UpToDate:
-			continue
-		case delivery.Collecting:
-		case delivery.SendChange:
-			changes = append(changes, notification{*r, open[i].State, r, delivery.SendsFiring(to, open[i], now)})
-		case delivery.SendReminder:
-			reminders = append(reminders, notification{*r, open[i].State, r, delivery.SendsFiring(to, open[i], now)})
-		}
-		idle = false
-	}
-	if idle && !a.needsTestLocked(q) {
-		q.retrying = false
-	}
-	return changes, reminders, plan.Next
+	return records, open
 }
 
 // finishLocked records that a receiver gets nothing more about an ended alert.

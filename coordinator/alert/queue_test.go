@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -371,4 +372,29 @@ func TestLateLastHopNeitherRepeatsNorDelaysAMessage(t *testing.T) {
 			t.Errorf("Alertmanager got %+v", got)
 		}
 	})
+}
+
+func TestCostOfAChangeDoesNotGrowWithTheFiringAlerts(t *testing.T) {
+	allocated := func(firing int) (bytes uint64) {
+		run(t, func(f *fixture) {
+			f.cfg = Config{Webhooks: []string{hookURL}, RepeatInterval: time.Hour}
+			f.restart()
+			f.fireMany("old", firing)
+			f.sleep(time.Minute)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			for range 10 {
+				f.fire("a")
+				f.sleep(2 * time.Second)
+				f.end("a")
+				f.sleep(2 * time.Second)
+			}
+			runtime.ReadMemStats(&after)
+			bytes = after.TotalAlloc - before.TotalAlloc
+		})
+		return bytes
+	}
+	if few, many := allocated(1), allocated(500); many > 2*few {
+		t.Errorf("20 changes allocate %d bytes with one firing alert, and %d with 500", few, many)
+	}
 }

@@ -79,6 +79,7 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	// A job can fail with each ping. Its new count needs no write, because the next leader reads it
 	// from the check's record.
 	if !begins && onlyCountsRuns(old, state) {
+		a.activateLocked(r)
 		return
 	}
 	// Update r.changed only for a change that receivers get. They get no message if only the
@@ -113,6 +114,9 @@ func onlyCountsRuns(old, next *rules.Alert) bool {
 // one. It need not compare EndsAt, because the end of an alert always adds the annotation
 // "resolution".
 func differs(a, b *rules.Alert) bool {
+	if a == b {
+		return false
+	}
 	texts := func(alert *rules.Alert) map[string]string {
 		all := maps.Clone(alert.Annotations)
 		delete(all, rules.LastHop)
@@ -150,7 +154,7 @@ func (a *Alerter) recordLocked(key rules.Key, state *rules.Alert) *record {
 	if r == nil {
 		return &record{Key: key, Deliveries: map[string]delivery.State{}}
 	}
-	delete(a.records, r.Key)
+	a.deleteLocked(r.Key)
 	a.backlog.MarkLocked(r.Key)
 	r.Key = key
 	return r
@@ -175,13 +179,32 @@ func (a *Alerter) addReceivers(r *record) {
 func (a *Alerter) markLocked(r *record) {
 	a.backlog.MarkLocked(r.Key)
 	a.records[r.Key] = r
+	a.activateLocked(r)
 	for _, d := range r.Deliveries {
 		if !d.Finished {
 			return
 		}
 	}
 	if !r.Alert.Firing() {
-		delete(a.records, r.Key)
+		a.deleteLocked(r.Key)
+	}
+}
+
+// activateLocked makes the receivers of a changed record review it.
+func (a *Alerter) activateLocked(r *record) {
+	for _, q := range a.queues {
+		if d, known := r.Deliveries[q.id]; known && !d.Finished {
+			q.active[r.Key] = r
+		} else {
+			delete(q.active, r.Key)
+		}
+	}
+}
+
+func (a *Alerter) deleteLocked(key rules.Key) {
+	delete(a.records, key)
+	for _, q := range a.queues {
+		delete(q.active, key)
 	}
 }
 

@@ -76,6 +76,8 @@ func (r *record) withholds(q *queue) bool {
 	return delivery.Withholds(delivery.Receiver{Alertmanager: q.Kind == receiver.Alertmanager}, n)
 }
 
+func (r *record) firesSilently() bool { return r.Silenced.All && r.Alert.Firing() }
+
 // waitsFor reports whether a notification waits for a receiver, and no silence stops it.
 func (r *record) waitsFor(q *queue) bool { return r.Deliveries[q.id].Waiting && !r.withholds(q) }
 
@@ -231,7 +233,7 @@ func (a *Alerter) dropSilencedEnds(q *queue) {
 	dropped := map[rules.Key]*rules.Alert{}
 	a.mu.Lock()
 	a.followSilencesLocked()
-	for key, r := range a.records {
+	for key, r := range q.active {
 		if !r.Alert.Firing() && r.withholds(q) && r.Deliveries[q.id].Waiting {
 			dropped[key] = r.Alert
 			r.Deliveries[q.id] = delivery.State{Finished: true}

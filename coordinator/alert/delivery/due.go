@@ -65,6 +65,8 @@ type Plan struct {
 	Reasons []Reason
 	// Next is when Due must be called again if there is nothing to send now.
 	Next time.Time
+	// NextReminder is the earliest time at which one of the notifications may need a reminder.
+	NextReminder time.Time
 	// Schedule is the argument for the next call.
 	Schedule Schedule
 }
@@ -102,8 +104,9 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 		sendAt, s = collect(r, s, firstChange, lastChange, now)
 	}
 
-	next := spec.Earlier(spec.Earlier(releaseAt, sendAt), spec.Earlier(remindAt, warnAt))
-	plan := Plan{Reasons: make([]Reason, len(notifications)), Next: next, Schedule: s}
+	nextReminder := spec.Earlier(remindAt, warnAt)
+	next := spec.Earlier(spec.Earlier(releaseAt, sendAt), nextReminder)
+	plan := Plan{Reasons: make([]Reason, len(notifications)), Next: next, NextReminder: nextReminder, Schedule: s}
 	for i, n := range notifications {
 		switch {
 		case n.Waiting && sendAt.After(now):
