@@ -164,7 +164,7 @@ func New(deps Deps) *Checks {
 		trials:         map[uint64]*trial{},
 	}
 	c.backlog = backlog.New(backlog.Owner[recordID]{
-		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Commit: c.commitRecords,
+		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Urgent: recordID.isPush, Commit: c.commitRecords,
 		Log: deps.Log.With("records", "verdicts of checks"),
 	})
 	c.recordedURLs = recordedURLs(deps.Cache.View())

@@ -127,9 +127,7 @@ func (c *Checks) awaitPingWrites(ctx context.Context) error {
 	}
 	// Write in a goroutine, because the embedded etcd may ignore ctx while its disk hangs.
 	written := make(chan error, 1)
-	go func() {
-		written <- c.backlog.FlushSome(ctx, func(id recordID) bool { return check.HandlerOf(id.target.URL) == check.HandlerPush })
-	}()
+	go func() { written <- c.backlog.FlushUrgent(ctx) }()
 	select {
 	case err := <-written:
 		if errors.Is(err, store.ErrFull) {

@@ -53,6 +53,8 @@ type recordID struct {
 	key store.Key
 }
 
+func (id recordID) isPush() bool { return check.HandlerOf(id.target.URL) == check.HandlerPush }
+
 func recordKey(id verdict.TargetID) store.Key {
 	name := id.URL
 	if id.Node != "" {

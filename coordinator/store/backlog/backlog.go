@@ -5,6 +5,7 @@ package backlog
 
 import (
 	"context"
+	"iter"
 	"log/slog"
 	"maps"
 	"slices"
@@ -22,13 +23,15 @@ const (
 	// batchPause is the pause after each batch. It leaves the store free for the writes of a
 	// failover.
 	batchPause = 50 * time.Millisecond
-	// retryPause is how long Run waits after a failed write. It is also how often Run checks the
-	// keys that must pause between two writes (see Owner.Record).
+	// retryPause is how long Run waits after a failed write.
 	retryPause = 250 * time.Millisecond
 	// maxBatchBytes is the size above which no further value is added to a batch. The last value
 	// can take the batch above this size. The constant is therefore lower than the store's limit by
 	// the size of the largest possible value.
 	maxBatchBytes = store.MaxRoundBytes - store.MaxValueBytes
+	// maxSkipped limits the keys without a write in one batch, and so the time under the owner's
+	// lock.
+	maxSkipped = 1000
 )
 
 // Owner is the component whose state a Writer stores.
@@ -44,6 +47,8 @@ type Owner[K comparable] struct {
 	// change the record of a second key and return that key. The store then gets both records or
 	// neither, even if a commit fails.
 	Companion func(K) (companion K, ok bool)
+	// Urgent reports whether FlushUrgent writes a key. It may be nil.
+	Urgent func(K) bool
 	// Commit stores a batch. Its calls never overlap.
 	Commit func(context.Context, store.Txn) (revision int64, err error)
 	Log    *slog.Logger
@@ -55,17 +60,21 @@ type Writer[K comparable] struct {
 	woken chan struct{}
 	// writing is a semaphore that keeps the batches in order.
 	writing chan struct{}
-	marked  map[K]bool
-	// resting has the earliest time for the next write of each key that must pause.
-	resting map[K]time.Time
+	// resting has a timer for each key that must pause before its next write.
+	resting map[K]*time.Timer
+	// A changed key is in postponed while it rests, and otherwise in marked. urgent is a subset of
+	// marked. So a batch visits only the keys that it writes.
+	marked, urgent, postponed map[K]bool
 	// unfinished is a batch with a companion whose commit has failed. It is guarded by writing.
 	unfinished *batch[K]
 }
 
 // batch has the writes of one commit.
 type batch[K comparable] struct {
-	writes       map[K]store.Write
-	size         int
+	writes map[K]store.Write
+	size   int
+	// skipped counts the keys that have needed no write.
+	skipped      int
 	hasCompanion bool
 }
 
@@ -75,8 +84,10 @@ func (b *batch[K]) put(key K, write store.Write) {
 	b.writes[key] = write
 }
 
-// full reports whether another key, together with its companion, might exceed a limit of the store.
-func (b *batch[K]) full() bool { return len(b.writes) >= store.MaxOps-1 || b.size > maxBatchBytes }
+// full reports whether another key, together with its companion, might exceed a limit.
+func (b *batch[K]) full() bool {
+	return len(b.writes) >= store.MaxOps-1 || b.size > maxBatchBytes || b.skipped >= maxSkipped
+}
 
 func sizeOf(write store.Write) int {
 	switch value := write.Value.(type) {
@@ -94,79 +105,107 @@ func New[K comparable](owner Owner[K]) *Writer[K] {
 		owner.Companion = func(key K) (K, bool) { return key, false }
 	}
 	return &Writer[K]{
-		owner: owner, woken: make(chan struct{}, 1), writing: make(chan struct{}, 1), marked: map[K]bool{}, resting: map[K]time.Time{},
+		owner: owner, woken: make(chan struct{}, 1), writing: make(chan struct{}, 1), resting: map[K]*time.Timer{},
+		marked: map[K]bool{}, urgent: map[K]bool{}, postponed: map[K]bool{},
 	}
 }
 
 // MarkLocked notes that a key's record may be out of date. The caller holds Owner.Mutex.
 func (w *Writer[K]) MarkLocked(key K) {
+	if w.resting[key] != nil {
+		w.postponed[key] = true
+		return
+	}
 	w.marked[key] = true
+	if w.owner.Urgent != nil && w.owner.Urgent(key) {
+		w.urgent[key] = true
+	}
 	wake.Notify(w.woken)
 }
 
 // EndRestLocked allows the next write of a key without the pause that Owner.Record has asked for.
 // The caller holds Owner.Mutex.
-func (w *Writer[K]) EndRestLocked(key K) { delete(w.resting, key) }
+func (w *Writer[K]) EndRestLocked(key K) {
+	if timer := w.resting[key]; timer != nil {
+		timer.Stop()
+		delete(w.resting, key)
+	}
+	if w.postponed[key] {
+		delete(w.postponed, key)
+		w.MarkLocked(key)
+	}
+}
 
-// awakeLocked reports whether a key's pause between two writes is over.
-func (w *Writer[K]) awakeLocked(key K) bool { return !time.Now().Before(w.resting[key]) }
+func (w *Writer[K]) beginRestLocked(key K, rest time.Duration) {
+	var timer *time.Timer
+	timer = time.AfterFunc(rest, func() {
+		w.owner.Mutex.Lock()
+		defer w.owner.Mutex.Unlock()
+		// Another pause may have begun during the wait for the lock.
+		if w.resting[key] == timer {
+			w.EndRestLocked(key)
+		}
+	})
+	w.resting[key] = timer
+}
 
-// pruneRests forgets the pauses that are over, and reports whether a key still waits for its write.
-func (w *Writer[K]) pruneRests() (waiting bool) {
+// endRests reads the keys with Owner.Mutex held, and ends their pauses.
+func (w *Writer[K]) endRests(keys iter.Seq[K]) {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
-	maps.DeleteFunc(w.resting, func(key K, _ time.Time) bool { return w.awakeLocked(key) })
-	return len(w.marked) > 0
+	for key := range keys {
+		w.EndRestLocked(key)
+	}
 }
 
 // Run keeps the store up to date until ctx ends, and then makes a last attempt.
 func (w *Writer[K]) Run(ctx context.Context) {
 	failed := false
 	for ctx.Err() == nil {
-		full, err := w.writeBatch(ctx, w.awakeLocked)
+		full, err := w.writeBatch(ctx, w.marked)
 		if err != nil && !failed && ctx.Err() == nil {
 			w.owner.Log.Warn("cannot store records: keeping them in memory", "err", err)
 		}
 		failed = err != nil
 		wake.Sleep(ctx, batchPause)
-		waiting := w.pruneRests()
 		switch {
 		case failed:
 			wake.Sleep(ctx, retryPause)
-		case !waiting:
-			wake.Wait(ctx, w.woken)
 		case !full:
-			wake.WaitAtMost(ctx, w.woken, retryPause)
+			wake.Wait(ctx, w.woken)
 		}
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	w.Flush(ctx)
+	// The timers would keep the owner in memory.
+	w.endRests(maps.Keys(w.resting))
 }
 
 // Flush writes all keys that are marked as changed, without waiting for the pause between two
 // writes of a key. It stops at the first error or when ctx ends. Run then retries the remaining
 // keys.
-func (w *Writer[K]) Flush(ctx context.Context) { _ = w.flush(ctx, func(K) bool { return true }) }
-
-// FlushSome is like Flush, but writes only the keys that the callback selects, and leaves the keys
-// that must pause to Run. If FlushSome returns nil, the store has all changes that were marked for
-// the other selected keys before the call.
-func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error {
-	return w.flush(ctx, func(key K) bool { return selected(key) && w.awakeLocked(key) })
+func (w *Writer[K]) Flush(ctx context.Context) {
+	w.endRests(maps.Keys(w.postponed))
+	_ = w.flush(ctx, w.marked)
 }
 
-func (w *Writer[K]) flush(ctx context.Context, selected func(K) bool) error {
+// FlushUrgent is like Flush, but writes only the keys that Owner.Urgent selects, and leaves the
+// keys that must pause to Run. If FlushUrgent returns nil, the store has all changes that were
+// marked for the other selected keys before the call.
+func (w *Writer[K]) FlushUrgent(ctx context.Context) error { return w.flush(ctx, w.urgent) }
+
+func (w *Writer[K]) flush(ctx context.Context, keys map[K]bool) error {
 	for {
-		if full, err := w.writeBatch(ctx, selected); err != nil || !full {
+		if full, err := w.writeBatch(ctx, keys); err != nil || !full {
 			return err
 		}
 	}
 }
 
-// writeBatch makes at most one commit. It calls selected with Owner.Mutex held. The result full is
+// writeBatch makes at most one commit. keys is w.marked or w.urgent. The result full is
 // true if the batch has reached its size limit, so that more keys may be waiting.
-func (w *Writer[K]) writeBatch(ctx context.Context, selected func(K) bool) (full bool, err error) {
+func (w *Writer[K]) writeBatch(ctx context.Context, keys map[K]bool) (full bool, err error) {
 	select {
 	case w.writing <- struct{}{}:
 	case <-ctx.Done():
@@ -183,9 +222,9 @@ func (w *Writer[K]) writeBatch(ctx context.Context, selected func(K) bool) (full
 		w.unfinished = nil
 		return true, nil
 	}
-	b := w.takeBatch(selected)
+	b := w.takeBatch(keys)
 	if len(b.writes) == 0 {
-		return false, nil
+		return b.full(), nil
 	}
 	if err = w.commit(ctx, b); err == nil {
 		return b.full(), nil
@@ -209,14 +248,11 @@ func (w *Writer[K]) commit(ctx context.Context, b *batch[K]) error {
 
 // takeBatch returns the writes for the next commit, and removes their keys from w.marked. If one of
 // these keys changes during the commit, it is marked again and gets another write.
-func (w *Writer[K]) takeBatch(selected func(K) bool) *batch[K] {
+func (w *Writer[K]) takeBatch(keys map[K]bool) *batch[K] {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
 	b := &batch[K]{writes: map[K]store.Write{}}
-	for key := range w.marked {
-		if !selected(key) {
-			continue
-		}
+	for key := range keys {
 		w.takeLocked(b, key)
 		if companion, ok := w.owner.Companion(key); ok {
 			w.takeLocked(b, companion)
@@ -232,12 +268,14 @@ func (w *Writer[K]) takeBatch(selected func(K) bool) *batch[K] {
 // takeLocked adds the current record of a key to a batch.
 func (w *Writer[K]) takeLocked(b *batch[K], key K) {
 	delete(w.marked, key)
+	delete(w.urgent, key)
 	write, rest := w.owner.Record(key)
 	if write == nil {
+		b.skipped++
 		return
 	}
 	b.put(key, *write)
 	if rest > 0 {
-		w.resting[key] = time.Now().Add(rest)
+		w.beginRestLocked(key, rest)
 	}
 }

@@ -162,3 +162,26 @@ func TestRecordsWithAFullHistoryFitIntoCommits(t *testing.T) {
 		t.Errorf("%d records were written", written)
 	}
 }
+
+func TestFlushesVisitEachOfTheirKeysOnce(t *testing.T) {
+	const keys = 3 * maxSkipped
+	visited := 0
+	w := New(Owner[int]{
+		Mutex:  &sync.Mutex{},
+		Urgent: func(key int) bool { return key == 0 },
+		Record: func(int) (*store.Write, time.Duration) {
+			visited++
+			return nil, 0
+		},
+	})
+	for key := range keys {
+		w.MarkLocked(key)
+	}
+	if err := w.FlushUrgent(t.Context()); err != nil || visited != 1 {
+		t.Errorf("FlushUrgent has visited %d keys: %v", visited, err)
+	}
+	w.Flush(t.Context())
+	if visited != keys {
+		t.Errorf("%d of %d keys were visited", visited, keys)
+	}
+}
