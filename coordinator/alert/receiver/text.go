@@ -22,6 +22,8 @@ const (
 	minReason, maxReason       = 200, 600
 	// reserved is the room for the last line, which says how many alerts and targets are left out.
 	reserved = 80
+	// minHeadline is less than the length of any alert's first line.
+	minHeadline = 10
 )
 
 // The urgencies of alerts, worst first.
@@ -136,12 +138,20 @@ func compose(m Message, limit int, style style) note {
 	// headlines, so they are left out first.
 	var parts []*part
 	turns := map[string]int{}
+	missing := map[string]int{}
 	alerts = joinByLastHop(alerts)
 	reasonLimit := min(max(limit/3/len(alerts), minReason), maxReason)
 	for _, alert := range alerts {
 		kind := fmt.Sprint(alert.Labels["alertname"], alert.Firing())
 		turn := turns[kind]
 		turns[kind]++
+		// The earlier alerts of this kind fill the message. An outage can have 100,000 more, so
+		// only count them.
+		if turn*minHeadline > limit {
+			missing["alerts"]++
+			missing["targets"] += len(targetParts(alert, nil, turn, style))
+			continue
+		}
 		headline := &part{text: "\n" + takenBy(alert, style) + headlineOf(alert, m.Reminder || alert.Unsilenced), rank: turn, unit: "alerts"}
 		details := style.reason(alert.Annotations["description"], reasonLimit)
 		if details != "" && urgencyOf(alert) == ended {
@@ -153,21 +163,28 @@ func compose(m Message, limit int, style style) note {
 		details += "\n" + votesAndTimes(alert)
 		parts = append(parts, headline, &part{text: details, rank: 1 + 4*turn, headline: headline})
 		parts = append(parts, guideParts(alert, headline, 2+4*turn)...)
-		for _, list := range []string{"targets", "recovered"} {
-			if len(alert.Targets) == 1 && list == "targets" { // the headline names the only target
-				continue
-			}
-			rank := turn
-			for line := range strings.Lines(alert.Annotations[list]) {
-				rank++
-				name, reason, _ := strings.Cut(line, ": ")
-				text := "\n- " + safeName(name) + style.reason(reason, minReason)
-				parts = append(parts, &part{text: text, rank: rank, unit: "targets", headline: headline})
-			}
+		parts = append(parts, targetParts(alert, headline, turn, style)...)
+	}
+	n.text = strings.TrimSpace(fit(parts, missing, limit-len(n.title+n.link)-reserved) + "\n" + n.link)
+	return n
+}
+
+// targetParts returns a line for each target that an alert about a group names. Their ranks follow
+// turn.
+func targetParts(alert *rules.Alert, headline *part, turn int, style style) (parts []*part) {
+	for _, list := range []string{"targets", "recovered"} {
+		if len(alert.Targets) == 1 && list == "targets" { // the headline names the only target
+			continue
+		}
+		rank := turn
+		for line := range strings.Lines(alert.Annotations[list]) {
+			rank++
+			name, reason, _ := strings.Cut(line, ": ")
+			text := "\n- " + safeName(name) + style.reason(reason, minReason)
+			parts = append(parts, &part{text: text, rank: rank, unit: "targets", headline: headline})
 		}
 	}
-	n.text = strings.TrimSpace(fit(parts, limit-len(n.title+n.link)-reserved) + "\n" + n.link)
-	return n
+	return parts
 }
 
 // minJoined is how many Down targets must be behind the same router before they share one line of a
@@ -213,9 +230,9 @@ func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 
 // fit concatenates as many parts as fit into the size limit, which the parameter room gives in
 // bytes.
-// If fit leaves some parts out, it adds a line with their number.
-func fit(parts []*part, room int) (text string) {
-	missing := map[string]int{}
+// If fit leaves some parts out, it adds a line with their number. missing counts, by unit, what the
+// caller has left out.
+func fit(parts []*part, missing map[string]int, room int) (text string) {
 	for _, p := range slices.SortedStableFunc(slices.Values(parts), func(a, b *part) int { return a.rank - b.rank }) {
 		orphan := p.headline != nil && !p.headline.shown
 		if orphan || len(p.text) > room {

@@ -114,3 +114,15 @@ func TestThreeTargetsBehindOneRouterShareALine(t *testing.T) {
 		}
 	}
 }
+
+func TestAlertsBeyondTheRoomOfAMessageAreOnlyCounted(t *testing.T) {
+	message := Message{Alerts: outages(2000)}
+	var text string
+	allocations := testing.AllocsPerRun(1, func() { text = compose(message, maxText, plain).text })
+	if each := int(allocations) / len(message.Alerts); each > 15 {
+		t.Errorf("%d allocations for each alert", each)
+	}
+	if want := fmt.Sprint("and ", len(message.Alerts)-strings.Count(text, " is Down"), " more alerts"); !strings.Contains(text, want) {
+		t.Errorf("got %q, want %q", text, want)
+	}
+}
