@@ -150,6 +150,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	// lost the leadership, which the code below handles.
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
+	indexing.Go(t.alerter.Load)
 	_ = t.endpoints.Wait(ctx)
 	_ = t.dispatch.Wait(ctx)
 	indexing.Wait()

@@ -84,6 +84,8 @@ type Alerter struct {
 	// startDelay is how long this Alerter waits before it sends its first notification. It is 0
 	// except after a restore from a snapshot.
 	startDelay time.Duration
+	// loadOnce implements Load.
+	loadOnce func()
 
 	mu      sync.Mutex
 	records map[rules.Key]*record
@@ -103,8 +105,8 @@ type Alerter struct {
 	counts map[string]int
 }
 
-// New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a
-// failing receiver.
+// New returns an Alerter for the stored alerts; see [Alerter.Load]. The cache must be ready. An
+// invalid URL becomes a failing receiver.
 func New(cfg Config, deps Deps) *Alerter {
 	return newAlerter(cfg, deps, store.AllOf[*spec.Blob](deps.Cache.View(), store.Alerts))
 }
@@ -125,17 +127,24 @@ func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 			a.names = append(a.names, q.names()...)
 		}
 	}
-	a.load(records)
-	for _, q := range a.queues {
-		if q.invalid != nil {
-			a.noteResult(q, &receiver.Error{Text: q.invalid.Error()})
+	a.loadOnce = sync.OnceFunc(func() {
+		a.load(records)
+		for _, q := range a.queues {
+			if q.invalid != nil {
+				a.noteResult(q, &receiver.Error{Text: q.invalid.Error()})
+			}
 		}
-	}
+	})
 	return a
 }
 
+// Load decodes the stored alerts, which takes seconds during the largest outage. Call it before any
+// method other than Run. Further calls only wait for the first one.
+func (a *Alerter) Load() { a.loadOnce() }
+
 // Run evaluates the rules, and sends notifications and heartbeats, until ctx ends.
 func (a *Alerter) Run(ctx context.Context) error {
+	a.Load()
 	offset := a.clockOffset()
 	e := &rules.Evaluation{
 		TermStart: a.started.Add(offset), ClockOffset: offset, Route: a.route,

@@ -114,6 +114,7 @@ func (f *fixture) restart() {
 	f.stop()
 	synctest.Wait()
 	f.Alerter = New(f.cfg, f.deps)
+	f.Load()
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { f.Run(ctx) })

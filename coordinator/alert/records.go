@@ -241,6 +241,8 @@ func (a *Alerter) hasQueue(id string) bool {
 
 // load reads the records that the previous leader has stored.
 func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	for blob := range records {
 		var s stored
 		err := json.Unmarshal(blob.Data, &s)

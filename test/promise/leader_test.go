@@ -58,6 +58,7 @@ func (c *cluster) startLeader() {
 		Rules: []func(*rules.Evaluation){l.facts.Rule, checkRule}, Delivered: l.facts.Delivered,
 		Flush: l.checks.Flush, Store: l.store, Cache: c.cache, Clock: l.clock, Generation: c.generation, Log: quiet,
 	})
+	l.alerter.Load()
 	l.process = startProcess(l.checks.Run, l.facts.Run, l.alerter.Run)
 	c.leader = l
 }
