@@ -138,7 +138,7 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 // receiver gets a test message.
 func (a *Alerter) needsTestLocked(q *queue) bool {
 	r := a.records[rules.Key{Name: rules.NotificationsFailing, Subject: q.id}]
-	return q.Error != "" && r != nil && r.Alert.Firing() && a.pendingLocked(q) == 0
+	return q.Error != "" && r != nil && r.Alert.Firing() && q.pendingLocked().count == 0
 }
 
 // beat sends the heartbeat: it calls an outside watchdog every minute, as long as alerts would
@@ -187,12 +187,9 @@ func (a *Alerter) heartbeatProblem() stopReason {
 	if len(a.names) == 0 && a.needsReceiverLocked() {
 		return noReceiver
 	}
-	now := a.now()
 	for _, q := range a.queues {
-		for _, r := range q.active {
-			if !r.firesSilently() && r.waitsFor(q) && now.Sub(r.Deliveries[q.id].Since) >= maxWait {
-				return notificationsWait
-			}
+		if since := q.pendingLocked().since; !since.IsZero() && a.now().Sub(since) >= maxWait {
+			return notificationsWait
 		}
 	}
 	// A coordinator that has lost its data starts a new, empty cluster with the old flags. Its
@@ -248,16 +245,34 @@ func (a *Alerter) status(q *queue, name string, namedBy map[receiver.Setting][]s
 	named := *q.Receiver
 	named.Name = name
 	toWall := check.MoveBy(a.clockOffset())
-	return ReceiverStatus{&named, a.pendingLocked(q), toWall(q.LastSuccess), toWall(q.FailingSince), q.Error, namedBy[q.settings[name]]}
+	return ReceiverStatus{&named, q.pendingLocked().count, toWall(q.LastSuccess), toWall(q.FailingSince), q.Error, namedBy[q.settings[name]]}
 }
 
-func (a *Alerter) pendingLocked(q *queue) (count int) {
+// pending describes the notifications that wait for one receiver.
+type pending struct {
+	count int
+	// since is when the oldest one began to wait, or zero. Silenced alerts that still fire are left
+	// out.
+	since time.Time
+}
+
+func (q *queue) pendingLocked() *pending {
+	if q.pending != nil {
+		return q.pending
+	}
+	q.pending = &pending{}
 	for _, r := range q.active {
-		if r.waitsFor(q) {
-			count++
+		if !r.waitsFor(q) {
+			continue
+		}
+		q.pending.count++
+		since := r.Deliveries[q.id].Since
+		isOldest := q.pending.since.IsZero() || since.Before(q.pending.since)
+		if isOldest && !r.firesSilently() {
+			q.pending.since = since
 		}
 	}
-	return count
+	return q.pending
 }
 
 // Warning is a problem with delivery.
@@ -280,7 +295,7 @@ func (a *Alerter) Warnings() (warnings []Warning) {
 	defer a.mu.Unlock()
 	for _, q := range a.queues {
 		if q.Error != "" {
-			text := fmt.Sprintf("the receiver %v fails: %s (notifications waiting: %d)", q, q.Error, a.pendingLocked(q))
+			text := fmt.Sprintf("the receiver %v fails: %s (notifications waiting: %d)", q, q.Error, q.pendingLocked().count)
 			warnings = append(warnings, Warning{Text: text, ReceiverFails: true})
 		}
 		if q.dropped > 0 {

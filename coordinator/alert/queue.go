@@ -63,6 +63,8 @@ type queue struct {
 	// active has the entries of Alerter.records that may need more than a reminder: those that wait
 	// for this receiver, have ended, or have changed since the last call of Alerter.due.
 	active map[rules.Key]*record
+	// pending caches the result of pendingLocked. It is nil after a change of a record.
+	pending *pending
 	// retrying is true if a delivery by this leader has failed and will be retried, and during
 	// firstPause.
 	retrying bool

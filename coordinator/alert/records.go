@@ -193,6 +193,7 @@ func (a *Alerter) markLocked(r *record) {
 // activateLocked makes the receivers of a changed record review it.
 func (a *Alerter) activateLocked(r *record) {
 	for _, q := range a.queues {
+		q.pending = nil
 		if d, known := r.Deliveries[q.id]; known && !d.Finished {
 			q.active[r.Key] = r
 		} else {
@@ -204,6 +205,7 @@ func (a *Alerter) activateLocked(r *record) {
 func (a *Alerter) deleteLocked(key rules.Key) {
 	delete(a.records, key)
 	for _, q := range a.queues {
+		q.pending = nil
 		delete(q.active, key)
 	}
 }

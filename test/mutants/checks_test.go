@@ -64,7 +64,7 @@ var checkMutants = []mutant{
 	// Retry-After is ignored.
 	{"alerts", "coordinator/alert/delivery/retry.go", `max(p.Backoff, f.RetryAfter)`, `p.Backoff`},
 	// The heartbeat continues while notifications wait.
-	{"alerts", "coordinator/alert/health.go", `.Since) >= maxWait`, `.Since) >= 1000*maxWait`},
+	{"alerts", "coordinator/alert/health.go", `(since) >= maxWait`, `(since) >= 1000*maxWait`},
 
 	// Each connection of an outpost has a budget of its own.
 	{"outposts", "coordinator/agentapi/accounts.go", `= owner.budget`, `= rate.NewLimiter(outpostRate, outpostRate)`},
