@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/podresults/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
@@ -252,7 +253,7 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	if err := d.deps.Endpoints.Wait(ctx); err != nil {
 		return err
 	}
-	s.services = d.deps.Endpoints.Watch()
+	s.services = d.deps.Endpoints.Watch(ordered.Range{})
 	if err := d.sendServices(stream, s, s.services, true); err != nil {
 		return err
 	}

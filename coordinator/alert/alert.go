@@ -26,10 +26,9 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/clock"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
-	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -89,6 +88,8 @@ type Alerter struct {
 
 	mu      sync.Mutex
 	records map[rules.Key]*record
+	// order has the keys of records by sortKey.
+	order ordered.Index[rules.Key]
 	// loaded has the encoded records that this Alerter read from the store at its start. It is used
 	// to skip the write of a record that has not changed. An entry is removed when its record is
 	// written.
@@ -263,59 +264,6 @@ func (a *Alerter) unsent(key rules.Key) bool {
 	defer a.mu.Unlock()
 	r := a.records[key]
 	return r != nil && slices.ContainsFunc(a.queues, func(q *queue) bool { return r.waitsFor(q) && q.Error == "" })
-}
-
-// Status is a firing alert.
-type Status struct {
-	*rules.Alert
-	Key rules.Key
-	// Delivered lists the chats and webhooks that have accepted this state of the alert. HandedOver
-	// lists such Alertmanagers and mail servers, which may still not pass it on. Waiting lists the
-	// receivers that still have to get it, and each Alertmanager that has never passed it on
-	// because of a silence or an inhibition.
-	Delivered, HandedOver, Waiting []string
-	// Silences has the silences that match the alert or some of its targets, with its
-	// acknowledgement first. Silenced is true if they match the whole alert. A receiver that lacks
-	// such an alert is in none of the lists above.
-	Silences []*silence.Silence
-	Silenced bool
-}
-
-// Alerts returns the firing alerts, sorted by name and summary.
-func (a *Alerter) Alerts() []Status { return a.alerts(func(*record) bool { return true }) }
-
-// alerts is like Alerts, but returns only the selected alerts. It calls selected with the lock
-// held.
-func (a *Alerter) alerts(selected func(*record) bool) (all []Status) {
-	offset := a.clockOffset()
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.followSilencesLocked()
-	for _, r := range a.records {
-		if !r.Alert.Firing() || !selected(r) {
-			continue
-		}
-		m := a.matchLocked(r)
-		status := Status{Alert: r.Alert.Shifted(offset), Key: r.Key, Silences: m.silences, Silenced: m.All}
-		for _, q := range a.queues {
-			switch d, ok := r.Deliveries[q.id]; {
-			case r.withholds(q) && !d.Begun:
-			case r.waitsFor(q):
-				status.Waiting = append(status.Waiting, q.String())
-			case d.Suppressed:
-				status.Waiting = append(status.Waiting, q.String()+", which has silenced or inhibited it")
-			case d.RoutedTo != "":
-				status.HandedOver = append(status.HandedOver, q.String()+": Alertmanager has it, for its receiver "+d.RoutedTo)
-			case ok && display.PassesOn(q.Service):
-				status.HandedOver = append(status.HandedOver, q.String())
-			case ok:
-				status.Delivered = append(status.Delivered, q.String())
-			}
-		}
-		all = append(all, status)
-	}
-	slices.SortFunc(all, func(a, b Status) int { return compare(a.Alert, b.Alert) })
-	return all
 }
 
 // compare sorts firing alerts before ended ones, and then by name and summary.

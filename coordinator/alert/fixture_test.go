@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/store/storetest"
@@ -273,4 +274,11 @@ func (f *fixture) write(write store.Write) {
 	if _, err := f.kept.Commit(f.t.Context(), store.Txn{Then: []store.Write{write}}); err != nil {
 		f.t.Fatal(err)
 	}
+}
+
+// Alerts returns the firing alerts, sorted by name and summary.
+func (f *fixture) Alerts() []Status {
+	all := ordered.Values(f.Scan(ordered.Range{}, func(rules.Key, *rules.Alert) bool { return true }))
+	slices.SortFunc(all, func(a, b Status) int { return compare(a.Alert, b.Alert) })
+	return all
 }

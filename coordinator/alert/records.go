@@ -178,6 +178,9 @@ func (a *Alerter) addReceivers(r *record) {
 // and all deliveries are finished.
 func (a *Alerter) markLocked(r *record) {
 	a.backlog.MarkLocked(r.Key)
+	if a.records[r.Key] == nil {
+		a.order.Set(sortKey(r.Key), r.Key)
+	}
 	a.records[r.Key] = r
 	a.activateLocked(r)
 	for _, d := range r.Deliveries {
@@ -204,6 +207,7 @@ func (a *Alerter) activateLocked(r *record) {
 
 func (a *Alerter) deleteLocked(key rules.Key) {
 	delete(a.records, key)
+	a.order.Delete(sortKey(key))
 	for _, q := range a.queues {
 		q.pending = nil
 		delete(q.active, key)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/silence"
@@ -317,7 +318,7 @@ func (a *Alerter) Silenced(name string) int {
 	return a.counts[name]
 }
 
-// Select returns the firing alerts that a user wants to acknowledge, sorted like those of Alerts.
+// Select returns the firing alerts that a user wants to acknowledge, sorted by name and summary.
 // They have the ID unless it is empty, and the valid matchers match at least one of their targets
 // or nodes. Select waits up to 2 s until the alerts are stored, so that the next leader knows them
 // by the same IDs.
@@ -327,12 +328,13 @@ func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matc
 		return nil
 	}
 	view := a.deps.Cache.View()
-	selected := a.alerts(func(r *record) bool {
-		if id != "" && id != r.Alert.ID {
+	selected := ordered.Values(a.Scan(ordered.Range{}, func(key rules.Key, state *rules.Alert) bool {
+		if id != "" && id != state.ID {
 			return false
 		}
-		return slices.ContainsFunc(subjectsOf(r.Key, r.Alert, view), func(s subject) bool { return filter.Matches(s.labels) })
-	})
+		return slices.ContainsFunc(subjectsOf(key, state, view), func(s subject) bool { return filter.Matches(s.labels) })
+	}))
+	slices.SortFunc(selected, func(a, b Status) int { return compare(a.Alert, b.Alert) })
 	a.flush(ctx)
 	return selected
 }

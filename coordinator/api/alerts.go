@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -13,7 +13,9 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -26,7 +28,7 @@ import (
 
 // Alerter is the part of alert.Alerter that the API uses.
 type Alerter interface {
-	Alerts() []alert.Status
+	Scan(keys ordered.Range, selected func(rules.Key, *rules.Alert) bool) iter.Seq2[string, alert.Status]
 	Select(ctx context.Context, id string, matchers []silence.Matcher) []alert.Status
 	Silenced(name string) int
 	Receivers() []alert.ReceiverStatus
@@ -52,40 +54,40 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 		nodeMatches := req.GetNode() == "" || req.GetNode() == id.Node
 		return checkMatches && urlMatches && nodeMatches
 	}
-	byKey := map[string]alert.Status{}
-	for _, a := range s.Alerts() {
-		if k := a.Key; selected(k.Target) || slices.ContainsFunc(a.Targets, selected) {
-			byKey[sortKey(k.Name, k.Target.Check.String(), k.Target.URL, k.Target.Node, k.Subject)] = a
-		}
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
+	if err != nil {
+		return nil, err
 	}
-	itself := func(key *string) string { return *key }
-	keys, next, err := page(slices.Sorted(maps.Keys(byKey)), itself, req.GetPageSize(), req.GetPageToken())
-	alerts, next := convertPage(keys, itself, next, func(i int) *musterv1.Alert {
-		a := byKey[keys[i]]
+	firing := s.Scan(p.remaining(), func(key rules.Key, a *rules.Alert) bool {
+		return selected(key.Target) || slices.ContainsFunc(a.Targets, selected)
+	})
+	alerts, next := page(p, checks.Read(s.api.deps.Checks, firing, withVerdict), func(a listedAlert) *musterv1.Alert {
 		texts := map[string]string{}
 		for name, text := range a.Annotations {
 			// Protobuf refuses invalid UTF-8, so one such text would make the whole response fail.
 			texts[name] = strings.ToValidUTF8(text, "\uFFFD")
 		}
-		if s.isUpAgain(a.Key) {
+		if a.upAgain {
 			texts["summary"] = "Up again, and the alert ends if that lasts. It said: " + texts["summary"]
 		}
 		return &musterv1.Alert{
 			Name: a.Key.Name, Labels: a.Labels, Annotations: texts, StartTime: timestamppb.New(a.StartsAt),
 			Delivered: a.Delivered, HandedOver: a.HandedOver, Waiting: a.Waiting, Page: a.Page,
-			Id: a.ID, Silences: silencesOfAlert(a), Silenced: a.Silenced, Targets: targetsOfAlert(a),
+			Id: a.ID, Silences: silencesOfAlert(a.Status), Silenced: a.Silenced, Targets: targetsOfAlert(a.Status),
 		}
 	})
-	return &musterv1.ListAlertsResponse{Alerts: alerts, NextPageToken: next}, err
+	return &musterv1.ListAlertsResponse{Alerts: alerts, NextPageToken: next}, nil
 }
 
-// isUpAgain reports whether an alert is about a single target, which is Up now.
-func (s *alertService) isUpAgain(key rules.Key) bool {
-	if key.Target.URL == "" {
-		return false
-	}
-	target, _ := s.api.deps.Checks.Target(key.Target)
-	return target != nil && target.Verdict == check.Up
+type listedAlert struct {
+	alert.Status
+	// upAgain is true if the alert is about a single target, which is Up now.
+	upAgain bool
+}
+
+func withVerdict(t *verdict.Table, a alert.Status, _ time.Time) (listedAlert, bool) {
+	target, _ := t.Outline(a.Key.Target)
+	return listedAlert{a, target.Verdict == check.Up}, true
 }
 
 func targetsOfAlert(a alert.Status) (targets []*musterv1.AlertTarget) {

@@ -3,8 +3,8 @@
 // and exec to agents. It does not schedule pods: the leader reacts to the stored objects.
 //
 // resource.go implements the standard methods for every kind in internal/model/kind, and watch.go
-// implements watches. The files named after kinds add their special behaviour. errors.go maps Go
-// errors to gRPC statuses.
+// implements watches. page.go cuts the pages of all lists, and orders.go keeps them sorted. The
+// files named after kinds add their special behaviour. errors.go maps Go errors to gRPC statuses.
 //
 // # ServiceAccounts
 //
@@ -37,7 +37,6 @@ import (
 	"log/slog"
 	"net/netip"
 	"time"
-	"weak"
 
 	"google.golang.org/grpc"
 
@@ -195,15 +194,19 @@ type API struct {
 	limitedSlot chan struct{}
 	// versions lets all watches of a kind share the objects that they send, which saves memory.
 	versions map[*kind.Kind]*versions
+	// watchedTargets does the same for the watches of targets.
+	watchedTargets shared[watchedTargetKey, watchedTarget]
+	orders         *orders
 }
 
 // New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
 	a := &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
 	a.limitedSlot = make(chan struct{}, 1)
+	a.orders = newOrders(deps.Cache)
 	a.versions = map[*kind.Kind]*versions{}
 	for _, k := range kind.All() {
-		a.versions[k] = &versions{latest: map[spec.ObjectName]weak.Pointer[version]{}}
+		a.versions[k] = &versions{}
 	}
 	return a
 }

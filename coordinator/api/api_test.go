@@ -872,8 +872,9 @@ func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
 	done := make(chan error, 1)
 	go func() {
 		done <- watcher{
-			all: func(*store.View) []spec.ObjectName { return nil },
-			lookup: func(v *store.View, _ spec.ObjectName) *version {
+			kind: kind.Pod,
+			all:  func() []spec.ObjectName { return nil },
+			lookup: func(v *store.View, _ spec.ObjectName, _ time.Time) *version {
 				return &version{object: &musterv1.Event{Count: int32(v.Revision())}}
 			},
 		}.run(t.Context(), w.cache, kind.Request{}, func(r kind.Response) error {

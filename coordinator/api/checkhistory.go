@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -15,7 +13,6 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -48,10 +45,14 @@ func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 		return
 	}
 	if record, now := a.history(idOfTarget(target)); record != nil {
-		m := record.Measure(now.Add(-since), now)
-		target.Uptime, target.Downtime = m.Uptime(), &m.Down
-		target.UptimeStart, target.Measured = m.Start, m.Measured
+		measureUptime(target, record, now.Add(-since), now)
 	}
+}
+
+func measureUptime(target *check.TargetStatus, history *check.TargetRecord, from, to time.Time) {
+	m := history.Measure(from, to)
+	target.Uptime, target.Downtime = m.Uptime(), &m.Down
+	target.UptimeStart, target.Measured = m.Start, m.Measured
 }
 
 // lookupOneTarget is like lookupTarget, but always selects one target. A request may omit the URL
@@ -121,111 +122,6 @@ func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckS
 	resp := &musterv1.GetCheckSeriesResponse{Points: wire.CheckPointsToProto(points)}
 	if !kept {
 		resp.Warnings = []string{"the latency of " + id.Name() + " is not kept: raise the cluster's setting --check-history-targets"}
-	}
-	return resp, nil
-}
-
-// outageSource is a target or a workload with its outages. The id of a workload has only its
-// namespace, and its name as the URL.
-type outageSource struct {
-	id            verdict.TargetID
-	workload      string
-	outages       []check.Outage
-	completeSince time.Time
-}
-
-// listedOutage is an outage with its target and its sort key.
-type listedOutage struct {
-	check.Outage
-	id            verdict.TargetID
-	workload, key string
-}
-
-func (s *checkService) ListOutages(ctx context.Context, req *musterv1.ListOutagesRequest) (*musterv1.ListOutagesResponse, error) {
-	f := req.GetFilter()
-	filter, err := s.filter(f, math.MaxInt64)
-	if err != nil {
-		return nil, err
-	}
-	size, after, err := parsePage(req.GetPageSize(), req.GetPageToken())
-	if err != nil {
-		return nil, err
-	}
-	var ids []verdict.TargetID
-	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { ids = t.IDs(filter.name) })
-	workloads, namesWorkload, err := s.workloadSources(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	if len(ids) == 0 && !namesWorkload && f.GetNamespace() != "" && f.GetName() != "" {
-		return nil, notFound("check", spec.ObjectName{Namespace: f.GetNamespace(), Name: f.GetName()})
-	}
-	var from time.Time
-	if filter.since > 0 {
-		from = time.Now().Add(-filter.since)
-	}
-	// Outages are listed newest first. The variables oldest and newest limit the start times of the
-	// outages on this page, in Unix nanoseconds.
-	// newest comes from the page token. oldest is raised whenever enough outages for a page have
-	// been found. Outages outside of these limits are skipped early, to save the cost of their sort
-	// keys.
-	var outages []listedOutage
-	var oldest, rank int64
-	_, _ = fmt.Sscanf(after, "%016x", &rank) // the token of the first page is empty, and rank stays 0
-	newest := math.MaxInt64 - rank
-	trim := func() {
-		slices.SortFunc(outages, func(a, b listedOutage) int { return strings.Compare(a.key, b.key) })
-		if len(outages) > size {
-			outages = outages[:size+1]
-			oldest = outages[size].StartTime.UnixNano()
-		}
-	}
-	byState := f.GetLabelSelector() != "" || f.GetVerdict() != 0 || f.GetNode() != ""
-	incomplete := map[string]bool{}
-	var completeSince time.Time
-	collect := func(source outageSource) {
-		if source.completeSince.After(from) {
-			incomplete[cmp.Or(source.workload, source.id.Check.Name)] = true
-			completeSince = spec.Later(completeSince, source.completeSince)
-		}
-		for _, outage := range source.outages {
-			start := outage.StartTime.UnixNano()
-			endedBeforeRange := !outage.EndTime.IsZero() && !outage.EndTime.After(from)
-			if start < oldest || start > newest || endedBeforeRange {
-				continue
-			}
-			if key := sortKey(newestFirst(outage.StartTime), targetKey(source.id)); key > after {
-				outages = append(outages, listedOutage{outage, source.id, source.workload, key})
-			}
-		}
-		if len(outages) > 2*size {
-			trim()
-		}
-	}
-	for _, id := range ids {
-		source := outageSource{id: id}
-		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) { source.outages, source.completeSince = t.Outages(id, now) })
-		if !byState || filter.lookup(id) != nil {
-			collect(source)
-		}
-	}
-	for _, source := range workloads {
-		collect(source)
-	}
-	trim()
-	key := func(o *listedOutage) string { return o.key }
-	outages, next := truncatePage(outages, key, size)
-	resp := &musterv1.ListOutagesResponse{}
-	resp.Outages, resp.NextPageToken = convertPage(outages, key, next, func(i int) *musterv1.Outage {
-		pb, id := wire.OutageToProto(outages[i].Outage), outages[i].id
-		pb.Namespace, pb.Check, pb.Target = id.Check.Namespace, id.Check.Name, id.URL
-		pb.Node = id.Node
-		pb.Workload = outages[i].workload
-		return pb
-	})
-	if len(incomplete) > 0 && resp.GetNextPageToken() == "" {
-		resp.Warnings = []string{fmt.Sprintf("older outages of %s are no longer stored; the list is complete since %s",
-			excerpt.List(slices.Sorted(maps.Keys(incomplete))), completeSince.UTC().Format(time.RFC3339))}
 	}
 	return resp, nil
 }

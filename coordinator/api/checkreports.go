@@ -13,7 +13,6 @@ import (
 	"github.com/musterhq/muster/coordinator/uptime/report"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -47,32 +46,26 @@ func (s *checkService) ListCheckReports(
 	if err != nil {
 		return nil, err
 	}
-	size, after, err := parsePage(req.GetPageSize(), req.GetPageToken())
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	nameKey := func(name spec.ObjectName) string { return sortKey(name.Namespace, name.Name) }
-	names, lacking := s.deps.Checks.ReportedChecks()
-	var rows []report.Row
-	for _, name := range names {
-		if len(rows) > size || ctx.Err() != nil {
-			break
-		}
-		inNamespace := req.GetNamespace() == "" || req.GetNamespace() == name.Namespace
-		if !inNamespace || nameKey(name) <= after {
-			continue
-		}
-		if row, found := s.deps.Checks.Report(name, month, sel.Matches); found {
-			rows = append(rows, row)
+	names, lacking := s.deps.Checks.ReportedChecks(p.remaining(req.GetNamespace()))
+	rows := func(yield func(string, *report.Row) bool) {
+		for key, name := range names {
+			if ctx.Err() != nil {
+				return
+			}
+			if row, found := s.deps.Checks.Report(name, month, sel.Matches); found && !yield(key, &row) {
+				return
+			}
 		}
 	}
+	resp := &musterv1.ListCheckReportsResponse{Month: month.String(), RunningMonth: running.String()}
+	resp.Reports, resp.NextPageToken = page(p, rows, encodeReport)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	key := func(row *report.Row) string { return nameKey(row.Name) }
-	rows, next := truncatePage(rows, key, size)
-	resp := &musterv1.ListCheckReportsResponse{Month: month.String(), RunningMonth: running.String()}
-	resp.Reports, resp.NextPageToken = convertPage(rows, key, next, func(i int) *musterv1.CheckReport { return encodeReport(&rows[i]) })
 	if slices.Contains(lacking, month) {
 		resp.Warnings = []string{"deleted checks may be missing, because more checks were deleted than the cluster keeps"}
 	}

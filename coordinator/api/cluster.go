@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -12,10 +11,12 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -88,27 +89,21 @@ func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersReque
 	return resp, nil
 }
 
+func failoverSortKey(rec *store.Record) string {
+	return ordered.Key(timeKey(rec.Value.(*spec.Failover).Time), rec.Key.Name)
+}
+
 func (s *clusterService) ListFailovers(_ context.Context, req *musterv1.ListFailoversRequest) (*musterv1.ListFailoversResponse, error) {
-	var all []*spec.Failover
-	for f := range store.AllOf[*spec.Failover](s.deps.Cache.View(), store.Failovers) {
-		namespaceMatches := req.GetNamespace() == "" || req.GetNamespace() == f.Pod.Namespace
-		podMatches := req.GetPod() == "" || req.GetPod() == f.Pod.Name
-		if namespaceMatches && podMatches {
-			all = append(all, f)
-		}
-	}
-	slices.SortFunc(all, func(a, b *spec.Failover) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.ID, b.ID)) })
-	key := func(f **spec.Failover) string { return sortKey(timeKey((*f).Time), (*f).ID) }
 	// Clients of 0.1.0 read only the first page, so that has all failovers by default.
-	selected, next, err := page(all, key, cmp.Or(req.GetPageSize(), maxPage), req.GetPageToken())
+	p, err := parsePaging(cmp.Or(req.GetPageSize(), maxPage), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	resp := &musterv1.ListFailoversResponse{NextPageToken: next}
-	for _, f := range selected {
-		resp.Failovers = append(resp.Failovers, wire.FailoverToProto(f))
-	}
-	return resp, nil
+	records, _ := s.orders.failovers.scan(p.remaining(), func(rec *store.Record) bool {
+		return matchesName(kind.Request{Namespace: req.GetNamespace(), Name: req.GetPod()}, rec.Value.(*spec.Failover).Pod)
+	})
+	failovers, next := page(p, records, func(rec *store.Record) *musterv1.Failover { return wire.FailoverToProto(rec.Value.(*spec.Failover)) })
+	return &musterv1.ListFailoversResponse{Failovers: failovers, NextPageToken: next}, nil
 }
 
 func (s *clusterService) Resume(_ context.Context, req *musterv1.ResumeRequest) (*musterv1.ResumeResponse, error) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -77,33 +78,52 @@ func (s *endpointsService) list(ctx context.Context, req kind.Request) (resp kin
 	if err := s.deps.Endpoints.Wait(ctx); err != nil {
 		return resp, err
 	}
-	all, revision := s.deps.Endpoints.List(match)
-	key := func(e *spec.Endpoints) string { return sortKey(e.Namespace, e.Name) }
-	all, next, err := page(all, key, req.PageSize, req.PageToken)
+	p, err := parsePaging(req.PageSize, req.PageToken)
+	if err != nil {
+		return resp, err
+	}
+	all, revision := s.deps.Endpoints.Scan(p.remaining(req.Namespace, req.Name), match)
 	resp.Revision = revision
-	resp.Objects, resp.NextPageToken = convertPage(all, key, next, func(i int) kind.Message { return wire.EndpointsToProto(&all[i]) })
-	return resp, err
+	resp.Objects, resp.NextPageToken = page(p, all, func(e spec.Endpoints) kind.Message { return wire.EndpointsToProto(&e) })
+	return resp, nil
+}
+
+// current returns the endpoints of a Service for watches, or nil.
+func (s *endpointsService) current(name spec.ObjectName) *version {
+	changed, known := s.deps.Endpoints.ChangeTime(name)
+	if !known {
+		return nil
+	}
+	return s.versions[kind.Endpoints].get(name, freshness{time: changed}, func() kind.Message {
+		if e, exists := s.deps.Endpoints.Get(name); exists {
+			return wire.EndpointsToProto(&e)
+		}
+		return nil
+	})
 }
 
 // watch sends the existing endpoints and then their changes. A slow client is never disconnected,
 // but it may miss intermediate states.
 func (s *endpointsService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
-	match, err := metaMatcher(req)
+	sel, err := selector(req.LabelSelector)
 	if err != nil {
 		return err
 	}
 	if err := s.deps.Endpoints.Wait(ctx); err != nil {
 		return err
 	}
-	w := s.deps.Endpoints.Watch()
+	w := s.deps.Endpoints.Watch(ordered.Range{Prefix: ordered.Prefix(req.Namespace, req.Name)})
 	defer w.Close()
 	sent := sentObjects{}
 	for first := true; ; first = false {
 		names, revision := w.Take()
 		for _, name := range names {
-			var current *version
-			if e, ok := s.deps.Endpoints.Get(name); ok && match(&e.Meta) {
-				current = s.versions[kind.Endpoints].get(name, noRevision, func() kind.Message { return wire.EndpointsToProto(&e) })
+			if !matchesName(req, name) {
+				continue
+			}
+			current := s.current(name)
+			if current != nil && !sel.Matches(current.object.GetMeta().GetLabels()) {
+				current = nil
 			}
 			if change := sent.update(name, current); change.Object != nil {
 				change.Revision = revision

@@ -1,10 +1,10 @@
 package api
 
 import (
-	"cmp"
 	"context"
-	"slices"
+	"time"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -22,33 +22,29 @@ func eventMatches(req kind.Request, e *spec.Event) bool {
 
 func eventSortKey(rec *store.Record) string {
 	e := rec.Value.(*spec.Event)
-	return sortKey(timeKey(e.LastTime), e.Namespace, e.Name)
+	return ordered.Key(timeKey(e.LastTime), e.Namespace, e.Name)
 }
 
-func (s *eventService) list(_ context.Context, req kind.Request) (kind.Response, error) {
-	v := s.deps.Cache.View()
-	var records []store.Record
-	for rec := range v.All(store.Events) {
-		if eventMatches(req, rec.Value.(*spec.Event)) {
-			records = append(records, *rec)
-		}
+func (s *eventService) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	p, err := parsePaging(req.PageSize, req.PageToken)
+	if err != nil {
+		return resp, err
 	}
-	slices.SortFunc(records, func(a, b store.Record) int { return cmp.Compare(eventSortKey(&a), eventSortKey(&b)) })
-	records, next, err := page(records, eventSortKey, req.PageSize, req.PageToken)
-	resp := kind.Response{Revision: v.Revision()}
-	resp.Objects, resp.NextPageToken = convertPage(records, eventSortKey, next, func(i int) kind.Message {
-		return s.toProto(v, records[i].Value.(*spec.Event), records[i].Revision)
+	records, v := s.orders.events.scan(p.remaining(), func(rec *store.Record) bool { return eventMatches(req, rec.Value.(*spec.Event)) })
+	resp.Revision = v.Revision()
+	resp.Objects, resp.NextPageToken = page(p, records, func(rec *store.Record) kind.Message {
+		return s.toProto(v, rec.Value.(*spec.Event), rec.Revision)
 	})
-	return resp, err
+	return resp, nil
 }
 
 func (s *eventService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
 	return watcher{
 		kind: kind.Event, families: []store.Family{store.Events},
-		all: func(v *store.View) []spec.ObjectName { return s.names(v, func(*spec.Meta) bool { return true }) },
-		lookup: func(v *store.View, name spec.ObjectName) *version {
+		all: func() []spec.ObjectName { return s.names(req.Namespace, func(*spec.Meta) bool { return true }) },
+		lookup: func(v *store.View, name spec.ObjectName, _ time.Time) *version {
 			if e, revision, ok := store.Get[*spec.Event](v, s.key(name)); ok && eventMatches(req, e) {
-				return s.versions[kind.Event].get(name, v.Revision(), func() kind.Message { return s.toProto(v, e, revision) })
+				return s.versions[kind.Event].get(name, freshness{revision: v.Revision()}, func() kind.Message { return s.toProto(v, e, revision) })
 			}
 			return nil
 		},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/leader"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -88,16 +90,31 @@ func (a *API) podsThatNeed(node string) (n int) {
 	return n
 }
 
-// podCounts returns the number of pods that are bound to each node.
-func podCounts(f *fleet.Index, nodes []fleet.Node) []int32 {
-	counts := make([]int32, len(nodes))
-	for i := range nodes {
-		counts[i] = int32(len(f.ByNode[nodes[i].Name]))
-	}
-	return counts
+// countedNode is a node with the number of pods that are bound to it.
+type countedNode struct {
+	*fleet.Node
+	pods int32
 }
 
-func nodeSortKey(n *fleet.Node) string { return sortKey(n.Name) }
+func (a *API) countPods(nodes iter.Seq2[string, *fleet.Node]) iter.Seq2[string, countedNode] {
+	var index *fleet.Index
+	withLock := func(readBatch func()) {
+		a.deps.Fleet.Read(func(f *fleet.Index) {
+			index = f
+			readBatch()
+		})
+	}
+	return ordered.Read(nodes, withLock, func(n *fleet.Node) (countedNode, bool) {
+		return countedNode{n, int32(len(index.ByNode[n.Name]))}, true
+	})
+}
+
+func nodeSortKey(n *fleet.Node) string { return ordered.Key(n.Name) }
+
+func listedNode(v *store.View, name spec.ObjectName) (*fleet.Node, bool) {
+	n, ok := fleet.LookupNode(v, name.Name)
+	return &n, ok
+}
 
 func (s *nodeService) get(_ context.Context, req kind.Request) (resp kind.Response, err error) {
 	v := s.deps.Cache.View()
@@ -113,23 +130,13 @@ func (s *nodeService) list(_ context.Context, req kind.Request) (resp kind.Respo
 	if err != nil {
 		return resp, err
 	}
-	var v *store.View
-	var nodes []fleet.Node
-	var counts []int32
-	var next string
-	s.deps.Fleet.Read(func(f *fleet.Index) {
-		v = f.View
-		match := func(n *fleet.Node) bool { return sel.Matches(n.Meta().Labels) }
-		nodes, next, err = pageWhere(f.NodesAndOutposts(), match, nodeSortKey, req.PageSize, req.PageToken)
-		counts = podCounts(f, nodes)
-	})
+	p, err := parsePaging(req.PageSize, req.PageToken)
 	if err != nil {
 		return resp, err
 	}
+	nodes, v := s.orders.nodes.scan(p.remaining(), func(n *fleet.Node) bool { return sel.Matches(n.Meta().Labels) })
 	resp.Revision = v.Revision()
-	resp.Objects, resp.NextPageToken = convertPage(nodes, nodeSortKey, next, func(i int) kind.Message {
-		return s.toProto(&nodes[i], counts[i])
-	})
+	resp.Objects, resp.NextPageToken = page(p, s.countPods(nodes), func(n countedNode) kind.Message { return s.toProto(n.Node, n.pods) })
 	return resp, nil
 }
 
@@ -141,20 +148,20 @@ func (s *nodeService) watch(ctx context.Context, req kind.Request, send func(kin
 	return watcher{
 		kind:     kind.Node,
 		families: fleet.NodeFamilies,
-		all: func(*store.View) (names []spec.ObjectName) {
-			s.deps.Fleet.Read(func(f *fleet.Index) {
-				for _, n := range f.NodesAndOutposts() {
-					names = append(names, spec.ObjectName{Name: n.Name})
-				}
-			})
+		all: func() (names []spec.ObjectName) {
+			nodes, _ := s.orders.nodes.scan(ordered.Range{}, func(*fleet.Node) bool { return true })
+			for _, n := range nodes {
+				names = append(names, spec.ObjectName{Name: n.Name})
+			}
 			return names
 		},
-		lookup: func(v *store.View, name spec.ObjectName) *version {
+		lookup: func(v *store.View, name spec.ObjectName, changed time.Time) *version {
 			n, ok := fleet.LookupNode(v, name.Name)
 			if !ok || !matchesName(req, name) || !sel.Matches(n.Meta().Labels) {
 				return nil
 			}
-			return s.versions[kind.Node].get(name, noRevision, func() kind.Message { return s.toProto(&n, s.podsOn(n.Name)) })
+			needed := freshness{revision: v.Revision(), time: changed}
+			return s.versions[kind.Node].get(name, needed, func() kind.Message { return s.toProto(&n, s.podsOn(n.Name)) })
 		},
 	}.run(ctx, s.deps.Cache, req, send)
 }

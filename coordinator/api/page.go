@@ -1,92 +1,73 @@
 package api
 
 import (
+	"cmp"
 	"encoding/base64"
 	"fmt"
-	"sort"
-	"strings"
+	"iter"
+	"math"
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/musterhq/muster/coordinator/ordered"
 )
 
-// page returns one page of items and the token of the next page. The items must be sorted by key.
-func page[T any](items []T, key func(*T) string, size int32, token string) ([]T, string, error) {
-	return pageAt(len(items), func(i int) *T { return &items[i] }, func(*T) bool { return true }, key, size, token)
+// paging has the validated paging fields of a request.
+type paging struct {
+	size int
+	// after is the last key of the previous page, or "". A token is just that key, so it stays
+	// valid after any write, and with another leader.
+	after string
 }
 
-// pageWhere is like page but skips items that do not match. It stops scanning when the page is
-// full.
-func pageWhere[T any](items []*T, match func(*T) bool, key func(*T) string, size int32, token string) ([]T, string, error) {
-	return pageAt(len(items), func(i int) *T { return items[i] }, match, key, size, token)
-}
-
-func pageAt[T any](
-	all int, at func(int) *T, match func(*T) bool, key func(*T) string, size int32, token string,
-) (page []T, next string, err error) {
-	n, after, err := parsePage(size, token)
-	if err != nil {
-		return nil, "", err
-	}
-	begin := 0
-	if token != "" {
-		begin = sort.Search(all, func(i int) bool { return key(at(i)) > after })
-	}
-	for i := begin; i < all && len(page) <= n; i++ {
-		if item := at(i); match(item) {
-			page = append(page, *item)
-		}
-	}
-	page, next = truncatePage(page, key, n)
-	return page, next, nil
-}
-
-// parsePage validates a request's paging fields. It returns the page size and the last key of the
-// previous page.
-func parsePage(size int32, token string) (n int, after string, err error) {
-	switch {
-	case size < 0 || size > maxPage:
-		return 0, "", invalid("page_size", fmt.Sprintf("%d, must be 0 to %d", size, maxPage))
-	case size == 0:
-		size = defaultPage
+func parsePaging(size int32, token string) (paging, error) {
+	if size < 0 || size > maxPage {
+		return paging{}, invalid("page_size", fmt.Sprintf("%d, must be 0 to %d", size, maxPage))
 	}
 	key, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil {
-		return 0, "", invalid("page_token", "must be the next_page_token of an earlier response")
+		return paging{}, invalid("page_token", "must be the next_page_token of an earlier response")
 	}
-	return int(size), string(key), nil
+	return paging{size: cmp.Or(int(size), defaultPage), after: string(key)}, nil
 }
 
-// truncatePage returns the first n items, and a token for the next page if there are more.
-func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next string) {
-	if len(items) <= n {
-		return items, ""
-	}
-	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
+// remaining returns the keys after the previous page that have these first parts; see
+// ordered.Prefix.
+func (p paging) remaining(parts ...string) ordered.Range {
+	return ordered.Range{Prefix: ordered.Prefix(parts...), After: p.after}
 }
 
-// convertPage converts a page of items to messages, and returns them with the token of the next
-// page. That token is usually the parameter next. If the messages exceed maxPageBytes, the page
-// ends early and gets a new token. The first item is always included. Every paged list must use
-// convertPage.
-func convertPage[T any, M proto.Message](items []T, key func(*T) string, next string, convert func(i int) M) ([]M, string) {
-	var page []M
-	size := 0
-	for i := range items {
-		m := convert(i)
-		size += proto.Size(m)
-		if size > maxPageBytes && i > 0 {
-			_, next = truncatePage(items, key, i)
-			break
+// page converts the first items to messages, and returns them with the token of the next page. The
+// items must be those that match the request and follow p.after, in order. If the messages exceed
+// maxPageBytes, the page ends early, but it always has the first item.
+func page[T any, M proto.Message](p paging, items iter.Seq2[string, T], convert func(T) M) (messages []M, next string) {
+	last := ""
+	bytes := 0
+	for key, item := range items {
+		if len(messages) == p.size {
+			return messages, tokenAfter(last)
 		}
-		page = append(page, m)
+		message := convert(item)
+		bytes += proto.Size(message)
+		if bytes > maxPageBytes && len(messages) > 0 {
+			return messages, tokenAfter(last)
+		}
+		messages = append(messages, message)
+		last = key
 	}
-	return page, next
+	return messages, ""
 }
 
-// sortKey joins the parts into one key. Keys sort by their first part, then by their second part,
-// and so on. This works because the separator is NUL, which sorts before all valid characters.
-func sortKey(parts ...string) string { return strings.Join(parts, "\x00") + "\x00" }
+func tokenAfter(key string) string { return base64.RawURLEncoding.EncodeToString([]byte(key)) }
 
 // timeKey returns a part of a sort key. Earlier times sort first.
 func timeKey(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000000000Z") }
+
+// newestFirst returns a part of a sort key. The zero time comes before all others.
+func newestFirst(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return fmt.Sprintf("%016x", math.MaxInt64-t.UnixNano())
+}

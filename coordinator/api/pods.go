@@ -3,8 +3,10 @@ package api
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/musterhq/muster/coordinator/leader"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -35,7 +37,12 @@ func podToProto(v *store.View, p *fleet.Pod) *musterv1.Pod {
 	return pb
 }
 
-func podSortKey(p *fleet.Pod) string { return sortKey(p.Namespace, p.Name) }
+func podSortKey(p *fleet.Pod) string { return ordered.Key(p.Namespace, p.Name) }
+
+func listedPod(v *store.View, name spec.ObjectName) (*fleet.Pod, bool) {
+	p, ok := fleet.LookupPod(v, name)
+	return &p, ok
+}
 
 // lookupPod returns the pod with the given namespace and name, and the view of the cache in which
 // it was found.
@@ -81,18 +88,13 @@ func (s *podService) list(_ context.Context, req kind.Request) (resp kind.Respon
 	if err != nil {
 		return resp, err
 	}
-	var v *store.View
-	var pods []fleet.Pod
-	var next string
-	s.deps.Fleet.Read(func(f *fleet.Index) {
-		v = f.View
-		pods, next, err = pageWhere(f.Pods, match, podSortKey, req.PageSize, req.PageToken)
-	})
+	p, err := parsePaging(req.PageSize, req.PageToken)
 	if err != nil {
 		return resp, err
 	}
+	pods, v := s.orders.pods.scan(p.remaining(req.Namespace, req.Name), match)
 	resp.Revision = v.Revision()
-	resp.Objects, resp.NextPageToken = convertPage(pods, podSortKey, next, func(i int) kind.Message { return podToProto(v, &pods[i]) })
+	resp.Objects, resp.NextPageToken = page(p, pods, func(pod *fleet.Pod) kind.Message { return podToProto(v, pod) })
 	return resp, nil
 }
 
@@ -104,16 +106,11 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 	return watcher{
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
-		all: func(*store.View) (names []spec.ObjectName) {
-			// The pod index may be newer than the revision at which the watch starts. That is
-			// harmless, because the watch also receives all changes after that revision.
-			s.deps.Fleet.Read(func(f *fleet.Index) {
-				for _, p := range f.Pods {
-					if match(p) {
-						names = append(names, p.Key())
-					}
-				}
-			})
+		all: func() (names []spec.ObjectName) {
+			pods, _ := s.orders.pods.scan(ordered.Range{Prefix: ordered.Prefix(req.Namespace)}, match)
+			for _, p := range pods {
+				names = append(names, p.Key())
+			}
 			return names
 		},
 		affected: func(v *store.View, c store.Change, known sentObjects) []spec.ObjectName {
@@ -130,12 +127,12 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			}
 			return names
 		},
-		lookup: func(v *store.View, name spec.ObjectName) *version {
+		lookup: func(v *store.View, name spec.ObjectName, _ time.Time) *version {
 			p, ok := fleet.LookupPod(v, name)
 			if !ok || !match(&p) {
 				return nil
 			}
-			return s.versions[kind.Pod].get(name, v.Revision(), func() kind.Message { return podToProto(v, &p) })
+			return s.versions[kind.Pod].get(name, freshness{revision: v.Revision()}, func() kind.Message { return podToProto(v, &p) })
 		},
 	}.run(ctx, s.deps.Cache, req, paced(ctx, s.deps.AgentsReturning, send))
 }

@@ -62,44 +62,26 @@ func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err e
 	return out, nil
 }
 
-// page returns one page of the matching probes and the token of the next page.
-func (s *probeService) page(f *musterv1.ProbeFilter, size int32, token string) ([]probes.Row, string, error) {
-	filter, err := s.filter(f)
-	if err != nil {
-		return nil, "", err
-	}
-	n, after, err := parsePage(size, token)
-	if err != nil {
-		return nil, "", err
-	}
-	var noLater func(*probes.Row) bool
-	if token != "" {
-		noLater = func(r *probes.Row) bool { return probeKey(r) <= after }
-	}
-	rows, next := truncatePage(s.deps.Probes.Page(filter, noLater, n+1), probeKey, n)
-	return rows, next, nil
-}
-
 func probeToProto(r *probes.Row) *musterv1.ProbeState {
 	pb := wire.ProbeStateToProto(&r.ProbeState)
 	pb.Node, pb.Stale = r.Node, r.Stale
 	return pb
 }
 
-func probeKey(r *probes.Row) string {
-	return sortKey(r.Pod.Namespace, r.Pod.Name, r.ID.PodUID, r.ID.Container, fmt.Sprint(uint8(r.ID.Kind)))
-}
-
 func (s *probeService) ListProbes(_ context.Context, req *musterv1.ListProbesRequest) (*musterv1.ListProbesResponse, error) {
-	rows, next, err := s.page(req.GetFilter(), req.GetPageSize(), req.GetPageToken())
+	filter, err := s.filter(req.GetFilter())
 	if err != nil {
 		return nil, err
 	}
-	states, next := convertPage(rows, probeKey, next, func(i int) *musterv1.ProbeState {
-		pb := probeToProto(&rows[i])
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
+	if err != nil {
+		return nil, err
+	}
+	states, next := page(p, s.deps.Probes.Scan(filter, p.after), func(row probes.Row) *musterv1.ProbeState {
+		pb := probeToProto(&row)
 		if req.GetIncludeRecent() {
-			for _, a := range s.deps.Probes.Recent(rows[i].ID) {
-				pb.Recent = append(pb.Recent, wire.ProbeAttemptToProto(rows[i].ID, &a))
+			for _, a := range s.deps.Probes.Recent(row.ID) {
+				pb.Recent = append(pb.Recent, wire.ProbeAttemptToProto(row.ID, &a))
 			}
 		}
 		return pb

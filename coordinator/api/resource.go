@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -167,14 +169,17 @@ func metaMatcher(req kind.Request) (func(*spec.Meta) bool, error) {
 	return func(m *spec.Meta) bool { return matchesName(req, m.Key()) && sel.Matches(m.Labels) }, err
 }
 
-// names returns the names of the matching objects, sorted by namespace and name.
-func (r *resource) names(v *store.View, match func(*spec.Meta) bool) (names []spec.ObjectName) {
-	for rec := range v.All(r.family()) {
-		if match(rec.Value.(spec.Object).ObjectMeta()) {
-			names = append(names, rec.Key.ObjectName())
-		}
+// scan returns the records of the matching objects in a range, sorted by namespace and name.
+func (r *resource) scan(keys ordered.Range, match func(*spec.Meta) bool) (iter.Seq2[string, *store.Record], *store.View) {
+	return r.orders.byName[r.kind].scan(keys, func(rec *store.Record) bool { return match(rec.Value.(spec.Object).ObjectMeta()) })
+}
+
+// names returns the sorted names of the matching objects in a namespace, or in all for "".
+func (r *resource) names(namespace string, match func(*spec.Meta) bool) (names []spec.ObjectName) {
+	records, _ := r.scan(ordered.Range{Prefix: ordered.Prefix(namespace)}, match)
+	for _, rec := range records {
+		names = append(names, rec.Key.ObjectName())
 	}
-	slices.SortFunc(names, spec.ObjectName.Compare)
 	return names
 }
 
@@ -192,15 +197,16 @@ func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response
 		r = new(*r)
 		r.withStatus = r.withStatusSince(since)
 	}
-	v := r.deps.Cache.View()
-	key := func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
-	names, next, err := page(r.names(v, match), key, req.PageSize, req.PageToken)
+	p, err := parsePaging(req.PageSize, req.PageToken)
+	if err != nil {
+		return resp, err
+	}
+	records, v := r.scan(p.remaining(req.Namespace, req.Name), match)
 	resp.Revision = v.Revision()
-	resp.Objects, resp.NextPageToken = convertPage(names, key, next, func(i int) kind.Message {
-		object, revision, _ := store.Get[spec.Object](v, r.key(names[i]))
-		return r.toProto(v, object, revision)
+	resp.Objects, resp.NextPageToken = page(p, records, func(rec *store.Record) kind.Message {
+		return r.toProto(v, rec.Value.(spec.Object), rec.Revision)
 	})
-	return resp, err
+	return resp, nil
 }
 
 func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
@@ -214,16 +220,17 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 	}
 	w := watcher{
 		kind: r.kind, families: append([]store.Family{r.family()}, r.statusFamilies...),
-		all: func(v *store.View) []spec.ObjectName { return r.names(v, match) },
-		lookup: func(v *store.View, name spec.ObjectName) *version {
-			if object, revision, ok := store.Get[spec.Object](v, r.key(name)); ok && match(object.ObjectMeta()) {
-				checked := v.Revision()
-				if r.statusInMemory {
-					checked = noRevision
-				}
-				return r.versions[r.kind].get(name, checked, func() kind.Message { return r.toProto(v, object, revision) })
+		all: func() []spec.ObjectName { return r.names(req.Namespace, match) },
+		lookup: func(v *store.View, name spec.ObjectName, changed time.Time) *version {
+			object, revision, ok := store.Get[spec.Object](v, r.key(name))
+			if !ok || !match(object.ObjectMeta()) {
+				return nil
 			}
-			return nil
+			needed := freshness{revision: v.Revision()}
+			if r.statusInMemory {
+				needed = freshness{revision: revision, time: changed}
+			}
+			return r.versions[r.kind].get(name, needed, func() kind.Message { return r.toProto(v, object, revision) })
 		},
 	}
 	if r.affected != nil {

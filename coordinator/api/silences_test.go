@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
@@ -52,6 +53,10 @@ func withAlerts(t *testing.T, test func(alice, bob user, alerts *alertService)) 
 		time.Sleep(2500 * time.Millisecond)
 		test(w.user("alice", identity.RoleResponder), w.user("bob", identity.RoleResponder), &alertService{Alerter: alerter, api: w.api})
 	})
+}
+
+func firing(alerts *alertService) []alert.Status {
+	return ordered.Values(alerts.Scan(ordered.Range{}, func(rules.Key, *rules.Alert) bool { return true }))
 }
 
 func (u user) silence(name string) *musterv1.Silence {
@@ -116,7 +121,7 @@ func TestSilencesGetNamesUpToTheirLimit(t *testing.T) {
 			}
 		}
 		alice.mustApply(kind.Silence, `'meta': {'name': 's1'}, 'spec': {`+shopMatchers+`, 'duration': '60s'}`)
-		if _, err := alerts.AcknowledgeAlerts(alice.ctx, &musterv1.AcknowledgeAlertsRequest{Id: alerts.Alerts()[0].ID}); err != nil {
+		if _, err := alerts.AcknowledgeAlerts(alice.ctx, &musterv1.AcknowledgeAlertsRequest{Id: firing(alerts)[0].ID}); err != nil {
 			t.Errorf("the silences leave no room for an acknowledgement: %v", err)
 		}
 	})
@@ -139,7 +144,7 @@ func TestTheFirstUserToAcknowledgeAnAlertKeepsIt(t *testing.T) {
 		}
 		users.Wait()
 		close(results)
-		group := alerts.Alerts()[0]
+		group := firing(alerts)[0]
 		name := silence.AcknowledgementName(group.ID)
 		stored := alice.silence(name)
 		for got := range results {
@@ -159,7 +164,7 @@ func TestTheFirstUserToAcknowledgeAnAlertKeepsIt(t *testing.T) {
 
 func TestAnAcknowledgementNeedsAFiringAlertThatMayBeSilenced(t *testing.T) {
 	withAlerts(t, func(alice, _ user, alerts *alertService) {
-		group, failing := alerts.Alerts()[0].ID, alerts.Alerts()[1].ID
+		group, failing := firing(alerts)[0].ID, firing(alerts)[1].ID
 		everything := &musterv1.Matcher{Name: "alertname", MatchType: musterv1.MatchType_MATCH_TYPE_REGEXP, Value: ".+"}
 		for req, want := range map[*musterv1.AcknowledgeAlertsRequest]codes.Code{
 			{}:            codes.InvalidArgument,
@@ -183,7 +188,7 @@ func TestAnotherUserCanTakeAnAlertAsSoonAsItsAcknowledgementHasEnded(t *testing.
 		// has ended.
 		now := time.Now()
 		alerts.api.deps.Now = func() time.Time { return now }
-		req := &musterv1.AcknowledgeAlertsRequest{Id: alerts.Alerts()[0].ID}
+		req := &musterv1.AcknowledgeAlertsRequest{Id: firing(alerts)[0].ID}
 		for i, step := range []struct {
 			caller user
 			owner  string

@@ -2,8 +2,7 @@ package api
 
 import (
 	"context"
-	"fmt"
-	"math"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -12,18 +11,56 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/clock"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/troubles"
 	"github.com/musterhq/muster/coordinator/troubles/trouble"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/check"
 )
 
-// listedTrouble is a trouble with its workload and its sort key.
+// listedTrouble is a trouble with its workload.
 type listedTrouble struct {
 	*trouble.Trouble
-	of  *troubles.Entry
-	key string
+	of *troubles.Entry
+	// workload is the result of Entry.Workload.
+	workload string
+}
+
+// troublesOf returns a workload's troubles by their sort keys. Those that last come first, and then
+// those that have ended last.
+func troublesOf(e *troubles.Entry) map[string]listedTrouble {
+	all := map[string]listedTrouble{}
+	workload := e.Workload()
+	for i := range e.Record.Troubles {
+		t := &e.Record.Troubles[i]
+		all[ordered.Key(newestFirst(t.End), newestFirst(t.Start), e.Namespace, workload)] = listedTrouble{t, e, workload}
+	}
+	return all
+}
+
+// troubleOrder sorts the troubles of all workloads.
+type troubleOrder struct {
+	workloads map[string]*troubles.Entry
+	sorted    ordered.Index[listedTrouble]
+}
+
+// update follows the table, and returns its time.
+func (o *troubleOrder) update(ctx context.Context, table *troubles.Table) (clock.Reading, error) {
+	if o.workloads == nil {
+		o.workloads = map[string]*troubles.Entry{}
+	}
+	changes, err := table.Sync(ctx, o.workloads)
+	for _, e := range changes.Removed {
+		for key := range troublesOf(e) {
+			o.sorted.Delete(key)
+		}
+	}
+	for _, e := range changes.Added {
+		for key, t := range troublesOf(e) {
+			o.sorted.Set(key, t)
+		}
+	}
+	return changes.Now, err
 }
 
 func (s *podService) ListTroubles(ctx context.Context, req *musterv1.ListTroublesRequest) (*musterv1.ListTroublesResponse, error) {
@@ -32,46 +69,34 @@ func (s *podService) ListTroubles(ctx context.Context, req *musterv1.ListTrouble
 	if wanted != "" && !slices.ContainsFunc(fleet.Workloads, hasKind) {
 		return nil, invalid("workload", `must be a kind of workload in lower case and a name, such as "deployment/web"`)
 	}
-	entries, now, err := s.deps.Troubles.List(ctx, req.GetNamespace())
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	var all []listedTrouble
-	for i := range entries {
-		e := &entries[i]
+	var all iter.Seq2[string, listedTrouble]
+	var now clock.Reading
+	s.orders.troubles.use(func(o *troubleOrder) {
+		now, err = o.update(ctx, s.deps.Troubles)
+		all = o.sorted.Scan(p.remaining())
+	})
+	if err != nil {
+		return nil, err
+	}
+	selected := ordered.Where(all, func(t listedTrouble) bool {
+		inNamespace := req.GetNamespace() == "" || req.GetNamespace() == t.of.Namespace
 		// A CronJob has the troubles of its Jobs, so the whole list would have them twice.
-		isInWholeList := wanted == "" && e.Owner == nil
-		if !isInWholeList && wanted != e.Workload() {
-			continue
-		}
-		for j := range e.Record.Troubles {
-			t := &e.Record.Troubles[j]
-			all = append(all, listedTrouble{t, e, sortKey(newestFirst(t.End), newestFirst(t.Start), e.Namespace, e.Workload())})
-		}
-	}
-	slices.SortFunc(all, func(a, b listedTrouble) int { return strings.Compare(a.key, b.key) })
-	key := func(t *listedTrouble) string { return t.key }
-	all, next, err := page(all, key, req.GetPageSize(), req.GetPageToken())
-	if err != nil {
-		return nil, err
-	}
+		isInWholeList := wanted == "" && t.of.Owner == nil
+		return inNamespace && (isInWholeList || wanted == t.workload)
+	})
 	resp := &musterv1.ListTroublesResponse{}
-	resp.Troubles, resp.NextPageToken = convertPage(all, key, next, func(i int) *musterv1.Trouble { return all[i].toProto(now) })
+	resp.Troubles, resp.NextPageToken = page(p, selected, func(t listedTrouble) *musterv1.Trouble { return t.toProto(now) })
 	return resp, nil
-}
-
-// newestFirst returns a part of a sort key. The zero time comes before all others.
-func newestFirst(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return fmt.Sprintf("%016x", math.MaxInt64-t.UnixNano())
 }
 
 func (t *listedTrouble) toProto(now clock.Reading) *musterv1.Trouble {
 	wall := func(steady time.Time) *timestamppb.Timestamp { return timestamppb.New(steady.Add(now.Offset)) }
 	pb := &musterv1.Trouble{
-		Namespace: t.of.Namespace, Workload: t.of.Workload(), StartTime: wall(t.Start), Count: t.Count, Summary: t.Summary(now.Steady()),
+		Namespace: t.of.Namespace, Workload: t.workload, StartTime: wall(t.Start), Count: t.Count, Summary: t.Summary(now.Steady()),
 		ReadyPods: t.Ready, DesiredPods: t.Desired, ReadyDuration: durationpb.New(t.ReadyDuration(now.Steady())),
 	}
 	if !t.End.IsZero() {
@@ -85,38 +110,4 @@ func (t *listedTrouble) toProto(now clock.Reading) *musterv1.Trouble {
 		})
 	}
 	return pb
-}
-
-// workloadSources returns the Deployments and StatefulSets that a request for outages selects.
-// named reports whether one has the namespace and the name in the filter.
-func (a *API) workloadSources(ctx context.Context, req *musterv1.ListOutagesRequest) (sources []outageSource, named bool, err error) {
-	if req.GetChecksOnly() {
-		return nil, false, nil
-	}
-	f := req.GetFilter()
-	labels, err := selector(f.GetLabelSelector())
-	if err != nil {
-		return nil, false, err
-	}
-	entries, now, err := a.deps.Troubles.List(ctx, f.GetNamespace())
-	for i := range entries {
-		e := &entries[i]
-		if !trouble.HasOutages(e.Kind) || !slices.Contains([]string{"", e.Name, e.Workload()}, f.GetName()) {
-			continue
-		}
-		named = true
-		if !labels.Matches(e.Labels) || f.GetVerdict() != 0 || f.GetNode() != "" {
-			continue
-		}
-		source := outageSource{workload: e.Workload(), outages: e.Record.Outages(now.Steady()), completeSince: e.Record.CompleteSince}
-		source.id.Check.Namespace = e.Namespace
-		source.id.URL = source.workload
-		toWall := check.MoveBy(now.Offset)
-		toWall.Each(&source.completeSince)
-		for j := range source.outages {
-			toWall.Each(&source.outages[j].StartTime, &source.outages[j].EndTime)
-		}
-		sources = append(sources, source)
-	}
-	return sources, named, err
 }

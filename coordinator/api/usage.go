@@ -32,15 +32,12 @@ func (s *usageService) ListPodUsages(_ context.Context, req *musterv1.ListPodUsa
 		reported := p.Current()
 		return match(p) && (reported == nil || !reported.Status.Phase.Final())
 	}
-	var pods []fleet.Pod
-	var next string
-	s.deps.Fleet.Read(func(f *fleet.Index) {
-		pods, next, err = pageWhere(f.Pods, uses, podSortKey, req.GetPageSize(), req.GetPageToken())
-	})
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	usages, next := convertPage(pods, podSortKey, next, func(i int) *musterv1.PodUsage { return s.podUsage(&pods[i]) })
+	pods, _ := s.orders.pods.scan(p.remaining(f.GetNamespace(), f.GetName()), uses)
+	usages, next := page(p, pods, s.podUsage)
 	return &musterv1.ListPodUsagesResponse{Pods: usages, NextPageToken: next}, nil
 }
 
@@ -78,23 +75,15 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 	if err != nil {
 		return nil, err
 	}
-	match := func(n *fleet.Node) bool {
-		return sel.Matches(n.Meta().Labels) && (req.GetName() == "" || req.GetName() == n.Name)
-	}
-	var nodes []fleet.Node
-	var counts []int32
-	var next string
-	s.deps.Fleet.Read(func(f *fleet.Index) {
-		nodes, next, err = pageWhere(f.Nodes, match, nodeSortKey, req.GetPageSize(), req.GetPageToken())
-		counts = podCounts(f, nodes)
-	})
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
-	usages, next := convertPage(nodes, nodeSortKey, next, func(i int) *musterv1.NodeUsage {
-		n := &nodes[i]
+	match := func(n *fleet.Node) bool { return !n.Outpost() && sel.Matches(n.Meta().Labels) }
+	nodes, _ := s.orders.nodes.scan(p.remaining(req.GetName()), match)
+	usages, next := page(p, s.countPods(nodes), func(n countedNode) *musterv1.NodeUsage {
 		pb := &musterv1.NodeUsage{
-			Name: n.Name, Pods: counts[i], Machine: &musterv1.Usage{}, Agent: &musterv1.Usage{}, Supervisors: &musterv1.Usage{},
+			Name: n.Name, Pods: n.pods, Machine: &musterv1.Usage{}, Agent: &musterv1.Usage{}, Supervisors: &musterv1.Usage{},
 		}
 		if n.Info != nil {
 			pb.Allocatable = wire.NodeInfoToProto(n.Info).GetAllocatable()
@@ -110,12 +99,16 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 }
 
 func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProbeUsagesRequest) (*musterv1.ListProbeUsagesResponse, error) {
-	rows, next, err := (&probeService{API: s.API}).page(req.GetFilter(), req.GetPageSize(), req.GetPageToken())
+	filter, err := (&probeService{API: s.API}).filter(req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, err
 	}
 	v := s.deps.Cache.View()
-	usages, next := convertPage(rows, probeKey, next, func(i int) *musterv1.ProbeUsage { return s.probeUsage(v, &rows[i]) })
+	usages, next := page(p, s.deps.Probes.Scan(filter, p.after), func(r probes.Row) *musterv1.ProbeUsage { return s.probeUsage(v, &r) })
 	return &musterv1.ListProbeUsagesResponse{Probes: usages, NextPageToken: next}, nil
 }
 

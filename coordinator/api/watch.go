@@ -31,9 +31,11 @@ type watcher struct {
 	families []store.Family
 	// all returns the names of the objects for the watch's initial list, in order. It may include
 	// objects that do not match the request's filter, because watcher.lookup checks them again.
-	all func(*store.View) []spec.ObjectName
+	// Its list may be newer than the start of the watch, because the watch gets all later changes.
+	all func() []spec.ObjectName
 	// lookup returns an object, or nil if it does not exist or does not match the request's filter.
-	lookup func(*store.View, spec.ObjectName) *version
+	// The object must include what has happened until the time changed.
+	lookup func(v *store.View, name spec.ObjectName, changed time.Time) *version
 	// affected returns the objects that a change in the store may affect. By default, this is only
 	// the object with the same name as the changed record.
 	//
@@ -46,45 +48,77 @@ type watcher struct {
 // modified.
 type version struct {
 	object kind.Message
-	// checked is the last store revision at which the object was up to date. versions.mu guards it.
-	checked int64
+	// checked says when the object was last known to be up to date. versions.mu guards it.
+	checked freshness
 }
 
-// versions lets the watches of one kind share their objects. It has only weak pointers, so a
-// version is freed when no watch uses it.
-type versions struct {
+// freshness says which changes a version includes.
+type freshness struct {
+	// revision identifies the records from which the object is built.
+	revision int64
+	// time is for objects that can change without a write to the store. The version includes all
+	// changes before that time.
+	time time.Time
+}
+
+// shared lets watches share values. It has only weak pointers, so a value is freed when no watch
+// uses it.
+type shared[K comparable, V any] struct {
 	mu     sync.Mutex
-	latest map[spec.ObjectName]weak.Pointer[version]
+	latest map[K]weak.Pointer[V]
 }
 
-// noRevision is passed to versions.get for objects that can change without a write to the store.
-const noRevision = -1
-
-// get returns the version of an object at a store revision. It calls convert to build the object,
-// unless the last call for this object had the same revision. If the object has not changed, get
-// returns the existing version.
-func (s *versions) get(name spec.ObjectName, revision int64, convert func() kind.Message) *version {
+// update calls refresh with the latest value of a key, or with nil. It keeps and returns the
+// result.
+// The calls of refresh don't overlap.
+func (s *shared[K, V]) update(key K, refresh func(latest *V) *V) *V {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	v := s.latest[name].Value()
-	if v != nil && v.checked == revision && revision != noRevision {
+	latest := s.latest[key].Value()
+	value := refresh(latest)
+	if value == nil || value == latest {
+		return value
+	}
+	if s.latest == nil {
+		s.latest = map[K]weak.Pointer[V]{}
+	}
+	s.latest[key] = weak.Make(value)
+	runtime.AddCleanup(value, s.forget, key)
+	return value
+}
+
+func (s *shared[K, V]) forget(key K) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.latest[key].Value() == nil {
+		delete(s.latest, key)
+	}
+}
+
+// versions lets the watches of one kind share their objects, and the work of building them.
+type versions struct {
+	shared[spec.ObjectName, version]
+}
+
+// get returns a version of an object. It calls convert only if the latest version lacks the needed
+// changes. If the object is still the same, get returns that version. It returns nil if convert
+// does.
+func (s *versions) get(name spec.ObjectName, needed freshness, convert func() kind.Message) *version {
+	return s.update(name, func(v *version) *version {
+		if v != nil && v.checked.revision == needed.revision && v.checked.time.After(needed.time) {
+			return v
+		}
+		checked := freshness{needed.revision, time.Now()}
+		object := convert()
+		if object == nil {
+			return nil
+		}
+		if v == nil || !proto.Equal(v.object, object) {
+			v = &version{object: object}
+		}
+		v.checked = checked
 		return v
-	}
-	if object := convert(); v == nil || !proto.Equal(v.object, object) {
-		v = &version{object: object}
-		s.latest[name] = weak.Make(v)
-		runtime.AddCleanup(v, s.forget, name)
-	}
-	v.checked = revision
-	return v
-}
-
-func (s *versions) forget(name spec.ObjectName) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.latest[name].Value() == nil {
-		delete(s.latest, name)
-	}
+	})
 }
 
 // sentObjects has the last version of each object that a client has received. The names are
@@ -133,7 +167,7 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 		var v *store.View
 		v, sub = cache.SubscribeTo(interest, watchBuffer)
 		last = v.Revision()
-		existing = w.all(v)
+		existing = w.initial(req)
 	}
 	defer sub.Close()
 	var sent atomic.Pointer[sentObjects]
@@ -142,8 +176,9 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	if req.Revision <= 0 {
 		// Send the whole list even if the subscription is dropped in between. The client can only
 		// resume a watch after a complete list.
+		subscribed := time.Now()
 		for _, name := range existing {
-			resp := cmp.Or(sent.Load(), &sentObjects{}).update(name, w.lookup(cache.View(), name))
+			resp := cmp.Or(sent.Load(), &sentObjects{}).update(name, w.lookup(cache.View(), name, subscribed))
 			if resp.Object != nil {
 				if err := send(resp); err != nil {
 					return err
@@ -159,7 +194,7 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 		if objects == nil {
 			break
 		}
-		responses := w.responses(cache.View(), req, batch.Changes, *objects)
+		responses := w.responses(cache.View(), req, batch, *objects)
 		for i, resp := range responses {
 			// Only the last response of a batch carries the new revision. So if the watch breaks in
 			// the middle of a batch, the resumed watch repeats the whole batch.
@@ -179,31 +214,40 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	return ctx.Err()
 }
 
+// initial returns the names for the initial list. A watch of one object visits no other.
+func (w watcher) initial(req kind.Request) []spec.ObjectName {
+	knowsNamespace := req.Namespace != "" || !w.kind.Namespaced
+	if req.Name != "" && knowsNamespace {
+		return []spec.ObjectName{{Namespace: req.Namespace, Name: req.Name}}
+	}
+	return w.all()
+}
+
 // responses converts a batch of changes to watch responses. It returns at most one response per
 // modified object.
-func (w watcher) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
+func (w watcher) responses(v *store.View, req kind.Request, batch store.Changes, sent sentObjects) (out []kind.Response) {
 	resumed := req.Revision > 0
 	seen := map[spec.ObjectName]bool{}
 	known := sent
 	if resumed {
 		known = nil
 	}
-	for _, c := range changes {
+	for _, c := range batch.Changes {
 		names := []spec.ObjectName{{Namespace: c.Key.Namespace, Name: c.Key.Name}}
 		if w.affected != nil {
 			names = w.affected(v, c, known)
 		}
 		for _, name := range names {
-			if seen[name] {
+			if seen[name] || !matchesName(req, name) {
 				continue
 			}
 			seen[name] = true
-			if resumed && sent[unique.Make(name)] == nil && matchesName(req, name) {
+			if resumed && sent[unique.Make(name)] == nil {
 				// The client may have received the object before it resumed the watch. Mark the
 				// object as already sent, so that the change is reported as MODIFIED or DELETED.
 				sent.update(name, &version{object: w.kind.NewMessage(name)})
 			}
-			if resp := sent.update(name, w.lookup(v, name)); resp.Object != nil {
+			if resp := sent.update(name, w.lookup(v, name, batch.Time)); resp.Object != nil {
 				out = append(out, resp)
 			}
 		}

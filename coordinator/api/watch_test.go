@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -35,7 +36,7 @@ func (w *fixture) putObject(k *kind.Kind, name, text string) spec.Object {
 	if k == kind.Endpoints { // they are shown differently until their table has the Service
 		w.putObject(kind.Service, name, text)
 		for applied := int64(0); applied < w.cache.View().Revision(); runtime.Gosched() {
-			_, applied = w.endpoints.List(func(*spec.Meta) bool { return false })
+			_, applied = w.endpoints.Scan(ordered.Range{}, nil)
 		}
 	}
 	return object

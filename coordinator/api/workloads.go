@@ -1,12 +1,13 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -139,20 +140,33 @@ func (a *API) listRevisions(k *kind.Kind, req revisionsRequest) (revisions []*mu
 	if !ok {
 		return nil, "", notFound(k.Singular(), name)
 	}
-	var all []spec.ControllerRevision
-	for r := range store.AllOf[*spec.ControllerRevision](v, stored.History) {
-		if r.Owner == w.ObjectMeta().UID {
-			all = append(all, *r)
-		}
-	}
-	slices.SortFunc(all, func(a, b spec.ControllerRevision) int { return cmp.Compare(a.Revision, b.Revision) })
-	key := func(r *spec.ControllerRevision) string { return fmt.Sprintf("%020d", r.Revision) }
-	items, next, err := page(all, key, req.GetPageSize(), req.GetPageToken())
+	p, err := parsePaging(req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, "", err
 	}
-	revisions, next = convertPage(items, key, next, func(i int) *musterv1.ControllerRevision {
-		return wire.ControllerRevisionToProto(&items[i])
-	})
+	revisions, next = page(p, a.revisionsAfter(stored.History, w.ObjectMeta().UID, p.after), wire.ControllerRevisionToProto)
 	return revisions, next, nil
+}
+
+// revisionsAfter returns a workload's revisions whose revisionKey is greater than after.
+func (a *API) revisionsAfter(history store.Family, owner, after string) iter.Seq2[string, *spec.ControllerRevision] {
+	keys := ordered.Range{Prefix: ordered.Key(owner), After: ordered.Key(owner, after)}
+	records, _ := a.orders.revisions[history].scan(keys, func(rec *store.Record) bool { return revisionKey(rec) > after })
+	return func(yield func(string, *spec.ControllerRevision) bool) {
+		for _, rec := range records {
+			if !yield(revisionKey(rec), rec.Value.(*spec.ControllerRevision)) {
+				return
+			}
+		}
+	}
+}
+
+// revisionKey sorts the revisions of one workload.
+func revisionKey(rec *store.Record) string {
+	return fmt.Sprintf("%020d", rec.Value.(*spec.ControllerRevision).Revision)
+}
+
+// revisionSortKey sorts the revisions of all workloads.
+func revisionSortKey(rec *store.Record) string {
+	return ordered.Key(rec.Value.(*spec.ControllerRevision).Owner, revisionKey(rec), rec.Key.Name)
 }

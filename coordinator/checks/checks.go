@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/checks/voters"
 	"github.com/musterhq/muster/coordinator/clock"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
 	"github.com/musterhq/muster/coordinator/store/fleet"
@@ -105,6 +106,8 @@ type Checks struct {
 	mu       sync.Mutex
 	table    *verdict.Table
 	calendar calendar
+	// reported has the checks of the table and of its archive, by namespace and name.
+	reported ordered.Index[spec.ObjectName]
 	// pruned is when the table's archive was last pruned, in steady time.
 	pruned time.Time
 	// clock has the offset at which the table's wall times are.
@@ -244,15 +247,6 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 func (c *Checks) Targets(name spec.ObjectName) (targets []*check.TargetStatus) {
 	c.Do(func(table *verdict.Table, now time.Time) { targets = table.Targets(name, now) })
 	return targets
-}
-
-// Target returns the current state of a target and its check, or nil if it does not exist.
-func (c *Checks) Target(id verdict.TargetID) (target *check.TargetStatus, check *check.Check) {
-	c.Do(func(table *verdict.Table, now time.Time) {
-		target = table.Target(id, now)
-		check = table.Check(id.Check)
-	})
-	return target, check
 }
 
 // Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic. See

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -74,7 +75,7 @@ func TestAnEphemeralNodeStopsVotingWhenItsShutdownBegins(t *testing.T) {
 		if status := verdict.Summarize(f.Targets(shop)); status.Down != 1 {
 			t.Errorf("got %+v, want only the pair of n1 Down", status)
 		}
-		if ids := f.exportedTargets(); len(ids) != 1 || ids[0].Node != "n1" {
+		if ids := ordered.Values(f.exportedTargets()); len(ids) != 1 || ids[0].Node != "n1" {
 			t.Errorf("%v have metrics, want only the pair of n1", ids)
 		}
 	})
@@ -89,7 +90,7 @@ func TestACheckWithoutNodesIsQuietOnlyIfItsGroupHasScaledToZero(t *testing.T) {
 				f.sleep(3 * time.Second)
 				var unwell []*verdict.Facts
 				f.Do(func(table *verdict.Table, _ time.Time) { unwell = slices.Collect(table.Unwell()) })
-				if exported := f.exportedTargets(); (len(unwell) == 0) != quiet || len(exported) != len(unwell) {
+				if exported := ordered.Values(f.exportedTargets()); (len(unwell) == 0) != quiet || len(exported) != len(unwell) {
 					t.Errorf("ephemeral %t, %s: %d targets are unwell, and %d have metrics", ephemeral, when, len(unwell), len(exported))
 				}
 			}

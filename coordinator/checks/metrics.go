@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"math"
 	"regexp"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
@@ -134,14 +136,19 @@ func formatLabels(check *check.Check) string {
 	return text.String()
 }
 
+// exportedTarget is the state of a target with its check.
+type exportedTarget struct {
+	*check.TargetStatus
+	of *check.Check
+}
+
 // exportedTargets returns the targets that have metrics. Those that were scaled in have none,
 // because the rules for Prometheus would alert about them.
-func (c *Checks) exportedTargets() (ids []verdict.TargetID) {
-	c.Do(func(table *verdict.Table, _ time.Time) {
-		all := table.IDs(func(spec.ObjectName) bool { return true })
-		ids = slices.DeleteFunc(all, table.ScaledIn)
+func (c *Checks) exportedTargets() iter.Seq2[string, exportedTarget] {
+	return Read(c, c.IDs(ordered.Range{}), func(table *verdict.Table, id verdict.TargetID, now time.Time) (exportedTarget, bool) {
+		target := table.Target(id, now)
+		return exportedTarget{target, table.Check(id.Check)}, target != nil && !table.ScaledIn(id)
 	})
-	return ids
 }
 
 // writeMetrics writes the metrics of all targets in Prometheus' text format. It streams the
@@ -151,19 +158,17 @@ func (c *Checks) writeMetrics(body io.Writer) {
 	var targets []*check.TargetStatus
 	var labels []string
 	checkLabels := map[spec.ObjectName]string{} // the targets of a check share this text
-	// Take the lock for one target at a time, so that votes don't wait for the whole scrape.
-	for _, id := range c.exportedTargets() {
-		if target, check := c.Target(id); target != nil {
-			if checkLabels[id.Check] == "" {
-				checkLabels[id.Check] = formatLabels(check)
-			}
-			targets = append(targets, target)
-			own := fmt.Sprintf(`{check=%q,instance="%s",namespace=%q`, id.Check.Name, labelValue.Replace(id.URL), id.Check.Namespace)
-			if id.Node != "" {
-				own += fmt.Sprintf(",node=%q", id.Node)
-			}
-			labels = append(labels, own)
+	for _, target := range c.exportedTargets() {
+		name := target.Check
+		if checkLabels[name] == "" {
+			checkLabels[name] = formatLabels(target.of)
 		}
+		targets = append(targets, target.TargetStatus)
+		own := fmt.Sprintf(`{check=%q,instance="%s",namespace=%q`, name.Name, labelValue.Replace(target.Target), name.Namespace)
+		if target.Node != "" {
+			own += fmt.Sprintf(",node=%q", target.Node)
+		}
+		labels = append(labels, own)
 	}
 	out := bufio.NewWriter(body)
 	defer out.Flush() //nolint:errcheck // the caller writes to memory

@@ -22,28 +22,24 @@ func MetricHelp() telemetry.Help {
 func (c *Checks) ReportMetrics(ctx context.Context, report telemetry.Report) {
 	checkLabels := map[spec.ObjectName][]string{} // the targets of a check share these
 	var labels []string
-	for _, id := range c.exportedTargets() {
+	for _, target := range c.exportedTargets() {
 		if ctx.Err() != nil {
 			return
 		}
-		target, check := c.Target(id)
-		if target == nil {
-			continue
-		}
-		if checkLabels[id.Check] == nil {
-			pairs := []string{"check", id.Check.Name, "namespace", id.Check.Namespace}
-			for name, value := range check.RoutingLabels() {
+		if checkLabels[target.Check] == nil {
+			pairs := []string{"check", target.Check.Name, "namespace", target.Check.Namespace}
+			for name, value := range target.of.RoutingLabels() {
 				pairs = append(pairs, exportedName(name), value)
 			}
-			checkLabels[id.Check] = pairs
+			checkLabels[target.Check] = pairs
 		}
-		labels = append(labels[:0], "instance", id.URL)
-		if id.Node != "" {
-			labels = append(labels, "node", id.Node)
+		labels = append(labels[:0], "instance", target.Target)
+		if target.Node != "" {
+			labels = append(labels, "node", target.Node)
 		}
-		labels = append(labels, checkLabels[id.Check]...)
+		labels = append(labels, checkLabels[target.Check]...)
 		for _, family := range families {
-			family.values(target, func(value float64, more ...string) { report(family.name, value, append(labels, more...)...) })
+			family.values(target.TargetStatus, func(value float64, more ...string) { report(family.name, value, append(labels, more...)...) })
 		}
 	}
 }

@@ -590,3 +590,12 @@ func TestJobIsJudgedByItsPingsWhileTheStoreHangs(t *testing.T) {
 		f.expect("Down Exit")
 	})
 }
+
+// Target returns the current state of a target and its check, or nil if it does not exist.
+func (f *fixture) Target(id verdict.TargetID) (target *check.TargetStatus, check *check.Check) {
+	f.Do(func(table *verdict.Table, now time.Time) {
+		target = table.Target(id, now)
+		check = table.Check(id.Check)
+	})
+	return target, check
+}

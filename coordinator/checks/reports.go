@@ -1,10 +1,12 @@
 package checks
 
 import (
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/uptime/report"
 	"github.com/musterhq/muster/internal/model/check"
@@ -51,6 +53,17 @@ func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
 	if changed {
 		c.backlog.MarkLocked(recordID{key: archiveKey(name)})
 	}
+	c.updateReportedLocked(name)
+}
+
+// updateReportedLocked adds a check to Checks.reported, or removes it.
+func (c *Checks) updateReportedLocked(name spec.ObjectName) {
+	key := ordered.Key(name.Namespace, name.Name)
+	if c.table.Check(name) != nil || c.table.Archive.Has(name) {
+		c.reported.Set(key, name)
+	} else {
+		c.reported.Delete(key)
+	}
 }
 
 // archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be
@@ -58,10 +71,15 @@ func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
 // move to the archive in the same commit. So a new leader finds them in exactly one place.
 func (c *Checks) archiveRemovedLocked(record recordID) (entry recordID, moved bool) {
 	id := record.target
-	if !c.table.Archive.Settle(report.TargetID(id)) {
+	moved = c.table.Archive.Settle(report.TargetID(id))
+	deleted := c.table.Check(id.Check) == nil
+	if deleted {
+		c.updateReportedLocked(id.Check)
+	}
+	if !moved {
 		return entry, false
 	}
-	if c.table.Check(id.Check) == nil {
+	if deleted {
 		c.table.Archive.NoteDeletion(id.Check, c.lastRun)
 	}
 	return recordID{key: archiveKey(id.Check)}, true
@@ -96,6 +114,7 @@ func (c *Checks) pruneArchiveLocked() {
 	c.pruned = c.lastRun
 	lacking := slices.Clone(c.table.Archive.Lacking)
 	for _, name := range c.table.Archive.Prune(c.lastRun) {
+		c.updateReportedLocked(name)
 		c.backlog.MarkLocked(recordID{key: archiveKey(name)})
 	}
 	if !slices.Equal(lacking, c.table.Archive.Lacking) {
@@ -104,22 +123,23 @@ func (c *Checks) pruneArchiveLocked() {
 	}
 }
 
-// ReportedChecks returns the sorted names of all checks that may have a report, also of deleted
-// ones. lacking has the months from which deleted checks were dropped.
-func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Month) {
+// ReportedChecks returns the checks that may have a report, also deleted ones. Their keys consist
+// of the namespace and the name. lacking has the months from which deleted checks were dropped.
+func (c *Checks) ReportedChecks(r ordered.Range) (names iter.Seq2[string, spec.ObjectName], lacking []check.Month) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
-		names = append(table.CheckNames(), c.table.Archive.Names()...)
-		lacking = slices.Clone(c.table.Archive.Lacking)
+		names = c.reported.Scan(r)
+		lacking = slices.Clone(table.Archive.Lacking)
 	})
-	slices.SortFunc(names, spec.ObjectName.Compare)
-	return slices.Compact(names), lacking
+	return names, lacking
 }
 
 // Report returns a check's totals in a month. It reports false if the check has no time in that
 // month, or if its last labels of that month don't match.
 func (c *Checks) Report(name spec.ObjectName, month check.Month, matches func(labels map[string]string) bool) (row report.Row, found bool) {
+	var running check.Month
+	var pasts []report.Target
 	c.Do(func(table *verdict.Table, now time.Time) {
-		running := check.MonthOf(now)
+		running = check.MonthOf(now)
 		labels := table.Archive.Labels(name, month, running)
 		chk := table.Check(name)
 		if chk != nil && month == running {
@@ -129,11 +149,13 @@ func (c *Checks) Report(name spec.ObjectName, month check.Month, matches func(la
 			return
 		}
 		row = table.Archive.Row(name, month, running)
-		row.Add(table.Totals(name, month, now))
 		row.Deleted = chk == nil
-		if month < running && row.Spans != nil {
-			row.Deleted = row.Spans[len(row.Spans)-1].To.Before(month.End())
-		}
+		pasts = table.Pasts(name, now)
 	})
+	// A check can have 100,000 targets, so votes must not wait for their sum.
+	row.Add(report.Sum(pasts, month))
+	if month < running && row.Spans != nil {
+		row.Deleted = row.Spans[len(row.Spans)-1].To.Before(month.End())
+	}
 	return row, row.Spans != nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -130,7 +131,7 @@ func TestACheckWithoutLabelsLeavesTheArchiveAfterEachDeletion(t *testing.T) {
 				f.takeOver(500 * spec.Day)
 				f.Do(func(*verdict.Table, time.Time) { f.pruneArchiveLocked() })
 				f.pass(0)
-				if names, _ := f.ReportedChecks(); len(names) != want {
+				if names := ordered.Values(f.reported.Scan(ordered.Range{})); len(names) != want {
 					t.Fatalf("round %d: %v have reports, want %d", round, names, want)
 				}
 			}

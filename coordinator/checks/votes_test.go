@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -235,15 +236,16 @@ func TestWatchGetsTheChangesOfItsChecksUntilItClosesOrFallsBehind(t *testing.T) 
 		f := start(t, "n1")
 		f.apply(manyTargets(2))
 		call := f.open("n1")
-		watch, current := f.Watch(func(name spec.ObjectName) bool { return name == shop })
-		other, _ := f.Watch(func(name spec.ObjectName) bool { return name != shop })
-		closed, _ := f.Watch(func(spec.ObjectName) bool { return true })
+		current := ordered.Values(f.IDs(ordered.Range{}))
+		watch := f.Watch(func(name spec.ObjectName) bool { return name == shop })
+		other := f.Watch(func(name spec.ObjectName) bool { return name != shop })
+		closed := f.Watch(func(spec.ObjectName) bool { return true })
 		closed.Close()
 		want := func(watch *Watch, wantErr error, ids ...verdict.TargetID) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			if got, err := watch.Next(ctx); !errors.Is(err, wantErr) || !slices.Equal(got, ids) {
+			if got, err := watch.Next(ctx); !errors.Is(err, wantErr) || !slices.Equal(slices.Collect(maps.Keys(got)), ids) {
 				t.Errorf("got %d targets and %v, want %v and %v", len(got), err, ids, wantErr)
 			}
 		}

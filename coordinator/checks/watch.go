@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
@@ -26,46 +25,49 @@ type Watch struct {
 	checks *Checks
 	match  func(spec.ObjectName) bool
 	woken  chan struct{}
-	// changed has the targets that have changed since the last call of Next. It is nil if the
+	// changed is the result of the next call of Take. It is nil if the
 	// reader has fallen too far behind. Checks.mu guards it.
-	changed map[verdict.TargetID]bool
+	changed map[verdict.TargetID]time.Time
 }
 
-// Watch returns a Watch of the checks whose names match, and their current targets. match must be
-// quick. Close the Watch after use.
-func (c *Checks) Watch(match func(spec.ObjectName) bool) (watch *Watch, current []verdict.TargetID) {
-	watch = &Watch{checks: c, match: match, woken: make(chan struct{}, 1), changed: map[verdict.TargetID]bool{}}
-	c.Do(func(table *verdict.Table, _ time.Time) {
-		c.watches[watch] = true
-		current = table.IDs(match)
-	})
-	return watch, current
+// Watch returns a Watch of the checks whose names match. match must be quick. Read the current
+// targets after this call, and close the Watch after use.
+func (c *Checks) Watch(match func(spec.ObjectName) bool) *Watch {
+	watch := &Watch{checks: c, match: match, woken: make(chan struct{}, 1), changed: map[verdict.TargetID]time.Time{}}
+	c.Do(func(*verdict.Table, time.Time) { c.watches[watch] = true })
+	return watch
 }
 
 func (w *Watch) add(id verdict.TargetID) {
 	if w.changed == nil || !w.match(id.Check) {
 		return
 	}
-	w.changed[id] = true
+	w.changed[id] = time.Now()
 	if len(w.changed) > 2*check.MaxClusterTargets {
 		w.changed = nil
 	}
 	wake.Notify(w.woken)
 }
 
-// Next waits for changed targets and returns them. It fails with ErrTooSlow, or when ctx ends.
-func (w *Watch) Next(ctx context.Context) ([]verdict.TargetID, error) {
+// Next waits for a change, and then calls Take. It also fails when ctx ends.
+func (w *Watch) Next(ctx context.Context) (map[verdict.TargetID]time.Time, error) {
 	if !wake.Wait(ctx, w.woken) {
 		return nil, ctx.Err()
 	}
+	return w.Take()
+}
+
+// Take returns the targets that have changed since its last call, each with the time.Now of its
+// last change. It fails with ErrTooSlow.
+func (w *Watch) Take() (map[verdict.TargetID]time.Time, error) {
 	w.checks.mu.Lock()
 	defer w.checks.mu.Unlock()
 	changed := w.changed
 	if changed == nil {
 		return nil, ErrTooSlow
 	}
-	w.changed = map[verdict.TargetID]bool{}
-	return slices.Collect(maps.Keys(changed)), nil
+	w.changed = map[verdict.TargetID]time.Time{}
+	return changed, nil
 }
 
 // Close ends the Watch.

@@ -5,6 +5,7 @@ package ordered
 import (
 	"iter"
 	"strings"
+	"sync"
 
 	"github.com/google/btree"
 )
@@ -14,9 +15,12 @@ const (
 	Separator = "\x00"
 	// degree keeps the nodes of the tree small, because the first write after a scan copies a few.
 	degree = 16
-	// batchSize limits the items that a reader handles while it holds a lock. That takes less than
-	// a millisecond, and a page still waits for a busy lock only a few times.
-	batchSize = 128
+	// maxBatch limits the items that a reader handles while it holds a lock. That takes about a
+	// millisecond at most.
+	minBatch, maxBatch = 4, 128
+	// A reader stops when its page is full, and so wastes the rest of a batch. So a batch has one
+	// item for each batchDivisor items before it.
+	batchDivisor = 8
 )
 
 // Key joins the parts into one key. Keys sort by their first part, then by their second part, and
@@ -55,6 +59,12 @@ func (x *Index[V]) items() *btree.BTreeG[item[V]] {
 	return x.tree
 }
 
+// Get returns the value of a key, or the zero value.
+func (x *Index[V]) Get(key string) V {
+	found, _ := x.items().Get(item[V]{key: key})
+	return found.value
+}
+
 // Set adds or replaces the value of a key.
 func (x *Index[V]) Set(key string, value V) { x.items().ReplaceOrInsert(item[V]{key, value}) }
 
@@ -73,6 +83,14 @@ func (x *Index[V]) Scan(r Range) iter.Seq2[string, V] {
 			return strings.HasPrefix(next.key, r.Prefix) && yield(next.key, next.value)
 		})
 	}
+}
+
+// Values returns the values of all items.
+func Values[V any](items iter.Seq2[string, V]) (values []V) {
+	for _, value := range items {
+		values = append(values, value)
+	}
+	return values
 }
 
 // Where returns the items that match.
@@ -110,18 +128,29 @@ func Read[In, Out any](items iter.Seq2[string, In], withLock func(func()), read 
 	}
 }
 
-// batches yields up to batchSize items at a time. It reuses the slice.
+// With returns the argument withLock of Read for a plain lock.
+func With(lock sync.Locker) func(func()) {
+	return func(readBatch func()) {
+		lock.Lock()
+		defer lock.Unlock()
+		readBatch()
+	}
+}
+
+// batches yields minBatch to maxBatch items at a time. It reuses the slice.
 func batches[V any](items iter.Seq2[string, V]) iter.Seq[[]item[V]] {
 	return func(yield func([]item[V]) bool) {
 		var batch []item[V]
+		done := 0
 		for key, value := range items {
 			batch = append(batch, item[V]{key, value})
-			if len(batch) < batchSize {
+			if len(batch) < min(max(done/batchDivisor, minBatch), maxBatch) {
 				continue
 			}
 			if !yield(batch) {
 				return
 			}
+			done += len(batch)
 			batch = batch[:0]
 		}
 		if len(batch) > 0 {

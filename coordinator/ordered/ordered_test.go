@@ -43,7 +43,7 @@ func TestAScanHasTheSortedRangeOfTheMomentOfItsCall(t *testing.T) {
 
 func TestReadHoldsTheLockForOneBatchAndNeverForItsCaller(t *testing.T) {
 	var index Index[int]
-	for i := range 1000 {
+	for i := range 2000 {
 		index.Set(fmt.Sprintf("%04d", i), i)
 	}
 	locked := false
@@ -56,10 +56,10 @@ func TestReadHoldsTheLockForOneBatchAndNeverForItsCaller(t *testing.T) {
 	}
 	readRare := func(i int) (int, bool) {
 		reads++
-		if !locked || reads > batchSize {
+		if !locked || reads > maxBatch {
 			t.Fatalf("read %d of a batch, locked: %v", reads, locked)
 		}
-		return i, i%333 == 0
+		return i, i%666 == 0
 	}
 	var got []int
 	for _, i := range Read(index.Scan(Range{}), withLock, readRare) {
@@ -68,7 +68,7 @@ func TestReadHoldsTheLockForOneBatchAndNeverForItsCaller(t *testing.T) {
 		}
 		got = append(got, i)
 	}
-	if !slices.Equal(got, []int{0, 333, 666, 999}) {
+	if !slices.Equal(got, []int{0, 666, 1332, 1998}) {
 		t.Errorf("got %v", got)
 	}
 }

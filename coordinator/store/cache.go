@@ -192,10 +192,14 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
-// Only returns a view that contains just the keys of family f. Use it to save memory when you keep
-// an old view for a later call of [View.Since].
-func (v *View) Only(f Family) *View {
-	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
+// Only returns a view that contains just the keys of these families. Use it to save memory when you
+// keep an old view for a later call of [View.Since].
+func (v *View) Only(families ...Family) *View {
+	only := &View{revision: v.revision, families: map[Family]*family{}}
+	for _, f := range families {
+		only.families[f] = v.families[f]
+	}
+	return only
 }
 
 // SameExcept reports whether all writes since an earlier view went to the given family.
@@ -507,6 +511,7 @@ func (c *Cache) apply(changes Changes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.publishLocked(next)
+	keys.Time = time.Now()
 	if len(changes.Changes) > 0 {
 		c.ring = append(c.ring, keys)
 		c.size += len(changes.Changes)
@@ -717,6 +722,7 @@ func (s *Subscription) deliverLocked(c Changes) {
 // whose status is kept only in memory.
 // Only subscriptions that name the family in their Interest get these changes.
 func (c *Cache) Touch(family Family, names iter.Seq[spec.ObjectName]) {
+	now := time.Now()
 	var touched []Change
 	for name := range names {
 		touched = append(touched, Change{Key: Key{Family: family, Namespace: name.Namespace, Name: name.Name}})
@@ -725,7 +731,7 @@ func (c *Cache) Touch(family Family, names iter.Seq[spec.ObjectName]) {
 	defer c.mu.Unlock()
 	for s := range c.subs {
 		if some := s.filter(touched); len(some) > 0 && len(s.interest.Families) > 0 {
-			s.sendLocked(Changes{Revision: s.seen, Changes: some})
+			s.sendLocked(Changes{Revision: s.seen, Changes: some, Time: now})
 		}
 	}
 }

@@ -329,6 +329,9 @@ type Changes struct {
 	// Revision is the latest revision in the batch.
 	Revision int64
 	Changes  []Change
+	// Time is the time.Now at which readers could see the changes. Only the subscriptions of
+	// Cache.SubscribeTo and Cache.SubscribeAfter get it.
+	Time time.Time
 }
 
 // Change is one put or delete.

@@ -61,6 +61,8 @@ type workload struct {
 	// template is the hash of the object's template, if its kind has rollouts.
 	template string
 	tracker  trouble.Tracker
+	// entry is what readers get. It is nil after a change.
+	entry *Entry
 	// rested is the time from which the record may again be written writeBurst times.
 	rested time.Time
 }
@@ -158,6 +160,7 @@ func (t *Table) observeLocked(uid string, now clock.Reading) {
 	state.Offset = now.Offset
 	changed, recheck := w.tracker.Observe(state, now.Steady())
 	if changed {
+		w.entry = nil
 		t.writer.MarkLocked(uid)
 	}
 	if !recheck.IsZero() {
@@ -190,6 +193,7 @@ func (t *Table) followLocked(earlier, v *store.View, kind fleet.WorkloadKind, ke
 		}
 	}
 	w.object = object
+	w.entry = nil
 	if kind.History != "" {
 		w.template = spec.TemplateHash(object.Template())
 	}
@@ -232,19 +236,37 @@ type Entry struct {
 // Workload returns a name such as "deployment/web".
 func (e *Entry) Workload() string { return strings.ToLower(e.Kind) + "/" + e.Name }
 
-// List returns the workloads of a namespace, or all for "", in no order. It also returns the time,
-// whose Offset converts the records to wall time. It fails only if ctx ends before Run has read the
-// store.
-func (t *Table) List(ctx context.Context, namespace string) (entries []Entry, now clock.Reading, err error) {
+// Changes is the result of Sync. A changed workload has its old entry in Removed, and its new one
+// in Added.
+type Changes struct {
+	Removed, Added []*Entry
+	// Now has the Offset that converts the records to wall time.
+	Now clock.Reading
+}
+
+// Sync updates the caller's map of all workloads by UID. It fails only if ctx ends before Run has
+// read the store.
+func (t *Table) Sync(ctx context.Context, known map[string]*Entry) (Changes, error) {
 	if !wake.Wait(ctx, t.loaded) {
-		return nil, now, ctx.Err()
+		return Changes{}, ctx.Err()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, w := range t.workloads {
-		if meta := w.object.ObjectMeta(); namespace == "" || namespace == meta.Namespace {
-			entries = append(entries, Entry{meta, w.kind.Name, w.tracker.Record})
+	changes := Changes{Now: t.deps.Clock.Read()}
+	for uid, entry := range known {
+		if w := t.workloads[uid]; w == nil || w.entry != entry {
+			delete(known, uid)
+			changes.Removed = append(changes.Removed, entry)
 		}
 	}
-	return entries, t.deps.Clock.Read(), nil
+	for uid, w := range t.workloads {
+		if w.entry == nil {
+			w.entry = &Entry{w.object.ObjectMeta(), w.kind.Name, w.tracker.Record}
+		}
+		if known[uid] == nil {
+			known[uid] = w.entry
+			changes.Added = append(changes.Added, w.entry)
+		}
+	}
+	return changes, nil
 }

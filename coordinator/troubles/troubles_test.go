@@ -99,7 +99,8 @@ func (f *fixture) exit(phase spec.Phase, code int32) {
 
 // record returns the record of the only workload.
 func (f *fixture) record() trouble.Record {
-	entries, _, err := f.table.List(f.t.Context(), "")
+	changes, err := f.table.Sync(f.t.Context(), map[string]*Entry{})
+	entries := changes.Added
 	if err != nil || len(entries) != 1 {
 		f.t.Fatalf("got %+v, %v", entries, err)
 	}

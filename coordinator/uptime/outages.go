@@ -36,6 +36,18 @@ func (p *Past) Outages(cal Calendar, now time.Time) (outages []check.Outage, sin
 	return shown.outages, shown.outagesSince
 }
 
+// OutageStarts returns each time at which a row of Outages can begin, until the Past changes. The
+// outage that lasts may share a row now, and get its own later.
+func (p *Past) OutageStarts() (starts []time.Time) {
+	for _, outage := range p.outages {
+		starts = append(starts, outage.StartTime)
+	}
+	if state := p.Current(); IsOutage(state) {
+		starts = append(starts, state.Time)
+	}
+	return starts
+}
+
 // addOutage adds the time from the last transition until end to the outages. It does nothing unless
 // the target was Down in that time.
 func (p *Past) addOutage(cal Calendar, end time.Time) {

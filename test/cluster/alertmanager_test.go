@@ -20,6 +20,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/wake"
@@ -200,7 +201,7 @@ func (m *realManager) end(first, end int) {
 }
 
 func (m *realManager) handedOver() (count int) {
-	for _, status := range m.alerter.Alerts() {
+	for _, status := range m.alerter.Scan(ordered.Range{}, func(rules.Key, *rules.Alert) bool { return true }) {
 		count += len(status.HandedOver)
 	}
 	return count

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
@@ -503,8 +504,9 @@ func (j *judge) inspectDeparture(p *fleet.Pod, stopped bool, room int) {
 // inspectServices checks that pods on Partitioned nodes get traffic exactly if their Service has no
 // other ready pod.
 func (j *judge) inspectServices(view *store.View) {
-	all, revision := j.endpoints.List(func(*spec.Meta) bool { return true })
-	if revision != view.Revision() {
+	scan, before := j.endpoints.Scan(ordered.Range{}, func(*spec.Meta) bool { return true })
+	all := ordered.Values(scan)
+	if _, after := j.endpoints.Scan(ordered.Range{}, nil); before != view.Revision() || after != before {
 		return
 	}
 	for _, service := range all {

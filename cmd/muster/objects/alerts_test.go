@@ -3,6 +3,7 @@ package objects
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiverlist"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"
@@ -24,7 +26,16 @@ type fixedAlerter struct {
 	receivers []alert.ReceiverStatus
 }
 
-func (f fixedAlerter) Alerts() []alert.Status            { return f.alerts }
+func (f fixedAlerter) Scan(keys ordered.Range, selected func(rules.Key, *rules.Alert) bool) iter.Seq2[string, alert.Status] {
+	var index ordered.Index[alert.Status]
+	for _, a := range f.alerts {
+		if k := a.Key; selected(k, a.Alert) {
+			index.Set(ordered.Key(k.Name, k.Target.SortKey(), k.Subject), a)
+		}
+	}
+	return index.Scan(keys)
+}
+
 func (f fixedAlerter) Receivers() []alert.ReceiverStatus { return f.receivers }
 
 func (f fixedAlerter) Silenced(string) int { return 0 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/checks/voters"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -140,7 +141,7 @@ func TestAFlappingTargetDoesNotKeepTheOthersInTheirSharedAlert(t *testing.T) {
 	}
 	f.check.Spec.Targets = []string{shopURL, shopURL + "steady"}
 	f.run(time.Second, spec.OutcomeSuccess)
-	ids := f.table.IDs(func(spec.ObjectName) bool { return true })
+	ids := ordered.Values(f.table.IDs(ordered.Range{}))
 	shared := New(ChecksUnknown, Warning, f.Now, "", "", "")
 	shared.Targets = ids
 	key := Key{Name: ChecksUnknown, Subject: "shared"}

@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/uptime/report"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -136,7 +137,7 @@ func TestOnlyTheTimeWithAnswersIsDownWhileTheDependencyIsDown(t *testing.T) {
 		w.cast(idOf("shop", 0), votes)
 		w.skip(20 * time.Second)
 	}
-	got := w.table.Totals(idOf("shop", 0).Check, check.MonthOf(w.now), w.now)
+	got := report.Sum(w.table.Pasts(idOf("shop", 0).Check, w.now), check.MonthOf(w.now))
 	if got.Down != 60 || got.DependencyDown != 40 || got.OutageCount != 1 {
 		t.Errorf("got %+v, want one outage of 60 s, and 40 s without an answer", got)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -92,7 +93,7 @@ func readEverything(t *rapid.T, table *Table, now time.Time) {
 	}
 	table.Verdicts()
 	table.Suspects()
-	for _, id := range table.IDs(func(spec.ObjectName) bool { return true }) {
+	for _, id := range table.IDs(ordered.Range{}) {
 		target := table.Target(id, now)
 		for _, vote := range target.Votes {
 			if vote.Vote == check.VoteMissing && vote.Missing == "" {

@@ -87,7 +87,8 @@ func TestFlappingDoesNotHideALongerOutage(t *testing.T) {
 	target.reason, target.message = check.ReasonStatus, "got 401"
 	w.table.transition(target, check.Down, false, w.now)
 	for after, want := range map[time.Duration]int{uptime.FlapWindow / 2: 1, uptime.FlapWindow: 2} {
-		if got, _ := w.table.Outages(idOf("web", 0), w.now.Add(after)); len(got) != want || got[want-1].Message != "got 401" {
+		past := w.table.Past(idOf("web", 0))
+		if got, _ := past.Outages(w.table.calendar, w.now.Add(after)); len(got) != want || got[want-1].Message != "got 401" {
 			t.Errorf("after %v: got %+v", after, got)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/voters"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -100,7 +101,7 @@ func TestReplacedURLKeepsTheHistoryOfEachNode(t *testing.T) {
 	const url = "http://other.test/"
 	w.apply("disk", 1, eachNode, func(c *check.Check) { c.Spec.Targets[0] = url })
 	for node, want := range map[string]int{"n1": 0, "n2": 1} {
-		if outages, _ := w.table.Outages(TargetID{idOf("disk", 0).Check, url, node}, w.now); len(outages) != want {
+		if outages, _ := w.table.target(TargetID{idOf("disk", 0).Check, url, node}).past.Outages(w.table.calendar, w.now); len(outages) != want {
 			t.Errorf("%s has the outages %v", node, outages)
 		}
 	}
@@ -275,7 +276,7 @@ func TestTargetsAndRecordsFollowAnyChangesOfNodesAndTheCheck(t *testing.T) {
 					selected = []string{noNode}
 				}
 				want := targetIDs(c, selected)
-				if got := w.table.IDs(func(spec.ObjectName) bool { return true }); !slices.Equal(got, want) || w.table.Len() != len(want) {
+				if got := ordered.Values(w.table.IDs(ordered.Range{})); !slices.Equal(got, want) || w.table.Len() != len(want) {
 					r.Fatalf("got %d targets %v, want %v", w.table.Len(), got, want)
 				}
 				for id, record := range w.stored {

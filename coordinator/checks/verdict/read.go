@@ -15,19 +15,6 @@ import (
 // CheckNames returns the names of all checks, in any order.
 func (t *Table) CheckNames() []spec.ObjectName { return slices.Collect(maps.Keys(t.checks)) }
 
-// IDs returns the targets of the checks whose names match, sorted by namespace, check, node and
-// URL.
-func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
-	names := slices.DeleteFunc(t.CheckNames(), func(name spec.ObjectName) bool { return !match(name) })
-	slices.SortFunc(names, spec.ObjectName.Compare)
-	for _, name := range names {
-		for _, target := range t.checks[name].targets {
-			ids = append(ids, target.id())
-		}
-	}
-	return ids
-}
-
 // Find returns id if a target has exactly that ID. Otherwise it returns the targets that id
 // selects; see TargetID.Selects.
 func (t *Table) Find(id TargetID) (ids []TargetID) {
@@ -173,15 +160,6 @@ func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	record := target.past.History(t.calendar, now)
 	record.LastPing = target.storedJob
 	return target.complete(record)
-}
-
-// Outages returns the fields Outages and OutagesSince of History. The slice must not be modified.
-func (t *Table) Outages(id TargetID, now time.Time) (outages []check.Outage, since time.Time) {
-	target := t.target(id)
-	if target == nil {
-		return nil, since
-	}
-	return target.past.Outages(t.calendar, now)
 }
 
 // Points returns a target's latency history; see series.Recorder.Points. The result kept is false

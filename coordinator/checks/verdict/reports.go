@@ -9,21 +9,15 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Totals returns the totals of a check's current targets in a month. Table.Archive has those of its
-// removed targets.
-func (t *Table) Totals(name spec.ObjectName, month check.Month, now time.Time) report.Totals {
-	sum := report.Totals{Month: month}
+// Pasts returns a check's current targets for report.Sum. Later changes of the Table don't affect
+// them. Table.Archive has its removed targets.
+func (t *Table) Pasts(name spec.ObjectName, now time.Time) []report.Target {
 	targets := t.targetsOf(name)
-	for _, target := range targets {
-		snapshot := t.snapshot(target.id(), target.past, len(targets), now)
-		totals := snapshot.Totals(month)
-		last := len(totals.Outages) - 1
-		if last >= 0 && uptime.IsOutage(target.current()) && totals.Outages[last].End.Equal(now) {
-			totals.Outages[last].End = time.Time{}
-		}
-		sum.Add(totals)
+	pasts := make([]report.Target, len(targets))
+	for i, target := range targets {
+		pasts[i] = t.snapshot(target.id(), target.past, len(targets), now)
 	}
-	return sum
+	return pasts
 }
 
 func (t *Table) snapshot(id TargetID, past uptime.Past, targets int, end time.Time) report.Target {

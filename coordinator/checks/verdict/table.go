@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/voters"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/coordinator/uptime/report"
 	"github.com/musterhq/muster/internal/model/check"
@@ -34,6 +35,8 @@ type Table struct {
 	changes  Changes
 	// touched is the next result of TakeTouched.
 	touched map[TargetID]bool
+	// order has all targets by TargetID.SortKey.
+	order ordered.Index[TargetID]
 
 	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table
 	// has maxTargets targets.
@@ -275,6 +278,7 @@ func (t *Table) renewHandle(target *targetState) {
 func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
 	t.setShare(target, share{})
+	t.order.Delete(target.id().SortKey())
 	t.Series.Release(&target.position)
 	t.Archive.HoldRemoved(t.snapshot(target.id(), target.past, targets, now))
 	t.publishRecord(target)

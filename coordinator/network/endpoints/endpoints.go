@@ -34,6 +34,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/failover"
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -88,6 +89,7 @@ type entry struct {
 	indexLabel label              // the key of this entry in Table.selecting
 	members    map[string]backend // by the pod's name
 	revision   int64              // store revision of the last change to the Service or its endpoints
+	changed    time.Time          // when the watches were last told of a change
 	// isolatedRoutes has the results of Table.IsolatedRoute by node. It is valid while route is
 	// set.
 	isolatedRoutes map[string]*spec.ServiceRoute
@@ -106,6 +108,8 @@ type Table struct {
 
 	mu       sync.Mutex
 	services map[string]map[string]*entry // by namespace and name
+	// order has the names in services, by namespace and name.
+	order ordered.Index[spec.ObjectName]
 	// pods is keyed by namespace and name. It covers only namespaces that have Services.
 	pods   map[string]map[string]*member
 	byNode map[string]map[spec.ObjectName]bool
@@ -134,7 +138,7 @@ func (t *Table) Run(ctx context.Context) error {
 func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	dirty := t.namesLocked()
+	dirty := t.namesLocked(ordered.Range{})
 	t.services = map[string]map[string]*entry{}
 	t.pods = map[string]map[string]*member{}
 	t.byNode = map[string]map[spec.ObjectName]bool{}
@@ -155,12 +159,10 @@ func (t *Table) fill(v *store.View) {
 	t.notifyLocked(dirty)
 }
 
-func (t *Table) namesLocked() map[spec.ObjectName]bool {
+func (t *Table) namesLocked(r ordered.Range) map[spec.ObjectName]bool {
 	names := map[spec.ObjectName]bool{}
-	for namespace, all := range t.services {
-		for name := range all {
-			names[spec.ObjectName{Namespace: namespace, Name: name}] = true
-		}
+	for _, name := range t.order.Scan(r) {
+		names[name] = true
 	}
 	return names
 }
@@ -340,6 +342,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 	if s == nil && manual == nil {
 		remove(t.services, name.Namespace, name.Name)
+		t.order.Delete(ordered.Key(name.Namespace, name.Name))
 		if len(t.services[name.Namespace]) == 0 {
 			for pod, m := range t.pods[name.Namespace] {
 				t.forgetLocked(spec.ObjectName{Namespace: name.Namespace, Name: pod}, m)
@@ -349,6 +352,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 	e := &entry{service: s, manual: manual, stored: manual, revision: max(revision, changed)}
 	put(t.services, name.Namespace, name.Name, e)
+	t.order.Set(ordered.Key(name.Namespace, name.Name), name)
 	dirty[name] = true
 	if s != nil && s.Annotations[spec.AnnotationCheck] != "" {
 		e.indexLabel = checkLabel(name.Namespace, s.Annotations[spec.AnnotationCheck])
@@ -460,14 +464,22 @@ func (e *entry) hasReachableBackend() bool {
 	return false
 }
 
+// meta returns the metadata of the Service's Endpoints object.
+func (e *entry) meta() *spec.Meta {
+	// An overridden object still exists. Clients need its metadata to find and delete it.
+	if e.stored != nil {
+		return &e.stored.Meta
+	}
+	return &e.service.Meta
+}
+
 // endpoints returns the Service's Endpoints object. ok is false if the Service has no selector and
 // the user has not created Endpoints for it.
 func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	switch {
 	case e.manual != nil:
-		out = spec.Endpoints{Meta: e.manual.Meta, Endpoints: slices.Clone(e.manual.Endpoints)}
+		out.Endpoints = slices.Clone(e.manual.Endpoints)
 	case e.service.Spec.SelectsPods():
-		out.Meta = e.service.Meta
 		reachable := e.hasReachableBackend()
 		for _, b := range e.members {
 			if b.isolated && reachable {
@@ -479,10 +491,7 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	default:
 		return out, false
 	}
-	// An overridden object still exists. Clients need its metadata to find and delete it.
-	if e.stored != nil {
-		out.Meta = e.stored.Meta
-	}
+	out.Meta = *e.meta()
 	out.Revision = e.revision
 	return out, true
 }
@@ -624,19 +633,29 @@ func (t *Table) Get(name spec.ObjectName) (spec.Endpoints, bool) {
 	return e.endpoints()
 }
 
-// List returns the matching Endpoints, sorted by namespace and name. It also returns the store
-// revision that the table has reached.
-func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revision int64) {
+// ChangeTime returns the time.Now of the last change of a Service's endpoints, and reports whether
+// the Table knows the Service.
+func (t *Table) ChangeTime(name spec.ObjectName) (time.Time, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, namespace := range slices.Sorted(maps.Keys(t.services)) {
-		for _, name := range slices.Sorted(maps.Keys(t.services[namespace])) {
-			if e, ok := t.services[namespace][name].endpoints(); ok && match(&e.Meta) {
-				all = append(all, e)
-			}
-		}
+	if e := t.services[name.Namespace][name.Name]; e != nil {
+		return e.changed, true
 	}
-	return all, t.revision
+	return time.Time{}, false
+}
+
+// Scan returns the matching Endpoints of a range. Their keys consist of the namespace and the name.
+// It also returns the store revision that the table has reached.
+func (t *Table) Scan(r ordered.Range, match func(*spec.Meta) bool) (all iter.Seq2[string, spec.Endpoints], revision int64) {
+	read := func(name spec.ObjectName) (spec.Endpoints, bool) {
+		if e := t.services[name.Namespace][name.Name]; e != nil && match(e.meta()) {
+			return e.endpoints()
+		}
+		return spec.Endpoints{}, false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return ordered.Read(t.order.Scan(r), ordered.With(&t.mu), read), t.revision
 }
 
 // Watch collects the names of Services whose endpoints may have changed.
@@ -646,12 +665,12 @@ type Watch struct {
 	dirty map[spec.ObjectName]bool // guarded by t.mu
 }
 
-// Watch starts a watch. The first call of Take returns all existing Services. The caller must close
-// the watch.
-func (t *Table) Watch() *Watch {
+// Watch starts a watch. The first call of Take returns the existing Services in the range. The
+// caller must close the watch.
+func (t *Table) Watch(initial ordered.Range) *Watch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	w := &Watch{t: t, c: make(chan struct{}, 1), dirty: t.namesLocked()}
+	w := &Watch{t: t, c: make(chan struct{}, 1), dirty: t.namesLocked(initial)}
 	t.watches[w] = true
 	return w
 }
@@ -681,6 +700,11 @@ func (w *Watch) Take() ([]spec.ObjectName, int64) {
 func (t *Table) notifyLocked(dirty map[spec.ObjectName]bool) {
 	if len(dirty) == 0 {
 		return
+	}
+	for name := range dirty {
+		if e := t.services[name.Namespace][name.Name]; e != nil {
+			e.changed = time.Now()
+		}
 	}
 	for w := range t.watches {
 		maps.Copy(w.dirty, dirty)

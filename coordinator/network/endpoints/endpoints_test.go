@@ -13,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
 	"github.com/musterhq/muster/coordinator/store/fleet/fleettest"
@@ -180,7 +181,7 @@ func TestWatchReportsOnlyChangedServices(t *testing.T) {
 		})
 	}
 	w.waitForEndpoints("b", "")
-	watch := w.table.Watch()
+	watch := w.table.Watch(ordered.Range{})
 	defer watch.Close()
 	if names, _ := watch.Take(); !slices.Equal(names, []spec.ObjectName{name("a"), name("b")}) {
 		t.Errorf("initial Services = %v, want a and b", names)
@@ -272,7 +273,7 @@ func naive(v *store.View, service string) string {
 func (w *world) checkRoutes(revision int64, want ...string) {
 	w.t.Helper()
 	for at := int64(0); at < revision; <-time.After(time.Millisecond) {
-		_, at = w.table.List(func(*spec.Meta) bool { return false })
+		_, at = w.table.Scan(ordered.Range{}, nil)
 	}
 	var got []string
 	for _, e := range w.table.Route(name("web")).Endpoints {
@@ -327,7 +328,7 @@ func TestServiceWithACheckRoutesToItsPassingTargets(t *testing.T) {
 	w.table.mu.Lock()
 	w.table.Serving = func(name spec.ObjectName) map[netip.Addr]bool { return serving[name] }
 	w.table.mu.Unlock()
-	watch := w.table.Watch()
+	watch := w.table.Watch(ordered.Range{})
 	defer watch.Close()
 	want := func(want string) {
 		t.Helper()

@@ -11,12 +11,13 @@ import (
 	"iter"
 	"math"
 	"slices"
-	"sort"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
 	"unique"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -28,9 +29,6 @@ const (
 	RingSize = 8
 	// maxText limits each text that is kept from an agent, in bytes. The rest is cut off.
 	maxText = 2 << 10
-	// minGarbage avoids frequent cleanups of a small table. Removed pods stay in Table.order until
-	// their number exceeds the number of existing pods plus minGarbage.
-	minGarbage = 1000
 )
 
 // Key identifies a probe during one placement of its pod on a node.
@@ -270,12 +268,8 @@ type Table struct {
 	// its pod is removed from the table.
 	unstored map[string]*Unstored
 	subs     map[*Subscription]struct{}
-	// order lists the pods, sorted by namespace, name and UID.
-	order []*pod
-	// unsorted lists the pods that were added since the last sort.
-	unsorted []*pod
-	// garbage is the number of removed pods that are still in Table.order or Table.unsorted.
-	garbage int
+	// order has the pods by pod.sortKey.
+	order ordered.Index[*pod]
 	// verdicts counts the probes by verdict.
 	verdicts [3]int
 	// totalAttempts counts the attempts recorded by Observe.
@@ -353,7 +347,7 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		}
 		p = &pod{uid: uid, name: name, probes: make([]entry, len(probes))}
 		t.pods[uid] = p
-		t.unsorted = append(t.unsorted, p)
+		t.order.Set(p.sortKey(), p)
 	}
 	if !fresh && p.epoch == epoch && p.node == node {
 		// The last call of SetStale for this node may not have listed this pod, so update the pod
@@ -408,10 +402,7 @@ func (t *Table) forget(p *pod) {
 		t.verdicts[e.verdict]--
 		t.notify(e)
 	}
-	t.garbage++
-	if t.garbage > len(t.pods)+minGarbage {
-		t.orderLocked()
-	}
+	t.order.Delete(p.sortKey())
 }
 
 // Forget removes a pod's probes. It does nothing if the pod has been bound to a node again since
@@ -591,75 +582,52 @@ func (t *Table) Count(r spec.Result) int {
 	return t.verdicts[r]
 }
 
-// List returns one Row for each probe that matches f, sorted by namespace, pod name, pod UID,
-// container and probe kind.
-func (t *Table) List(f Filter) []Row { return t.Page(f, nil, -1) }
+func (p *pod) sortKey() string { return ordered.Key(p.name.Namespace, p.name.Name, p.uid) }
 
-// Page returns up to n matching rows, in the same order as List. If n is negative, there is no
-// limit. The callback onEarlierPage reports whether a row belongs to an earlier page. Pass nil for
-// the first page.
-func (t *Table) Page(f Filter, onEarlierPage func(*Row) bool, n int) []Row {
+// sortKey begins with the sort key of the probe's pod, which has podKeyParts parts.
+func (r *Row) sortKey() string {
+	return ordered.Key(r.Pod.Namespace, r.Pod.Name, r.ID.PodUID, r.ID.Container, strconv.Itoa(int(r.ID.Kind)))
+}
+
+const podKeyParts = 3
+
+// List returns all rows of Scan.
+func (t *Table) List(f Filter) []Row { return ordered.Values(t.Scan(f, "")) }
+
+// Scan returns the probes that match f and whose keys are greater than after. They are sorted by
+// namespace, pod name, pod UID, container and probe kind.
+func (t *Table) Scan(f Filter, after string) iter.Seq2[string, Row] {
+	// The pod of that key may have further probes, so begin just before it.
+	parts := strings.SplitN(after, ordered.Separator, podKeyParts+1)
+	beforePod := strings.Join(parts[:min(len(parts), podKeyParts)], ordered.Separator)
+	return func(yield func(string, Row) bool) {
+		for _, row := range readMatching(t, f, beforePod, (*entry).rowWithLast) {
+			if key := row.sortKey(); key > after && !yield(key, row) {
+				return
+			}
+		}
+	}
+}
+
+// readMatching calls read under the lock, for the matching probes of the pods after a key. The
+// renewals of leases bring attempts and so need that lock. They wait for only one batch.
+func readMatching[T any](t *Table, f Filter, after string, read func(*entry) T) iter.Seq2[string, T] {
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	pods := t.orderLocked()
-	if onEarlierPage != nil {
-		// The previous page may contain only some of a pod's probes, so start one pod earlier.
-		first := sort.Search(len(pods), func(i int) bool {
-			row := pods[i].probes[0].row()
-			return !onEarlierPage(&row)
-		})
-		pods = pods[max(0, first-1):]
-	}
-	var rows []Row
-	for e := range entries(pods) {
-		if len(rows) == n {
-			break
+	pods := t.order.Scan(ordered.Range{Prefix: ordered.Prefix(f.Namespace, f.Pod), After: after})
+	t.mu.Unlock()
+	return ordered.Read(entries(pods), ordered.With(&t.mu), func(e *entry) (result T, ok bool) {
+		if e.pod.gone || !f.matches(e) {
+			return result, false
 		}
-		if !f.matches(e) {
-			continue
-		}
-		if row := e.rowWithLast(); onEarlierPage == nil || !onEarlierPage(&row) {
-			rows = append(rows, row)
-		}
-	}
-	return rows
+		return read(e), true
+	})
 }
 
-// orderLocked returns all pods in sorted order, after merging in new pods and dropping removed
-// ones.
-func (t *Table) orderLocked() []*pod {
-	if len(t.unsorted)+t.garbage == 0 {
-		return t.order
-	}
-	isGone := func(p *pod) bool { return p.gone }
-	fresh := slices.DeleteFunc(t.unsorted, isGone)
-	slices.SortFunc(fresh, compare)
-	all := make([]*pod, 0, len(t.pods))
-	for _, p := range t.order {
-		if p.gone {
-			continue
-		}
-		for len(fresh) > 0 && compare(fresh[0], p) < 0 {
-			all = append(all, fresh[0])
-			fresh = fresh[1:]
-		}
-		all = append(all, p)
-	}
-	t.order = append(all, fresh...)
-	t.unsorted = nil
-	t.garbage = 0
-	return t.order
-}
-
-func compare(a, b *pod) int {
-	return cmp.Or(a.name.Compare(b.name), cmp.Compare(a.uid, b.uid))
-}
-
-func entries(pods []*pod) iter.Seq[*entry] {
-	return func(yield func(*entry) bool) {
-		for _, p := range pods {
+func entries(pods iter.Seq2[string, *pod]) iter.Seq2[string, *entry] {
+	return func(yield func(string, *entry) bool) {
+		for key, p := range pods {
 			for i := range p.probes {
-				if !yield(&p.probes[i]) {
+				if !yield(key, &p.probes[i]) {
 					return
 				}
 			}
@@ -703,17 +671,29 @@ type Subscription struct {
 // Subscribe watches the probes that match the filter. The subscription first delivers the current
 // state of each probe, in sorted order. The caller must close the subscription.
 func (t *Table) Subscribe(f Filter) *Subscription {
+	s := &Subscription{t: t, c: make(chan struct{}, 1), filter: f, delivered: map[*entry]bool{}, changed: map[*entry]bool{}}
+	t.mu.Lock()
+	t.subs[s] = struct{}{}
+	t.mu.Unlock()
+
+	queue := ordered.Values(readMatching(t, f, "", func(e *entry) *entry { return e }))
+	queued := make(map[*entry]bool, len(queue))
+	for _, e := range queue {
+		queued[e] = true
+	}
+
+	// Other probes may have begun to match during the scan. They follow the initial ones.
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := &Subscription{t: t, c: make(chan struct{}, 1), filter: f, delivered: map[*entry]bool{}, changed: map[*entry]bool{}}
-	t.subs[s] = struct{}{}
-	for e := range entries(t.orderLocked()) {
-		if f.matches(e) {
-			s.changed[e] = true
-			s.order = append(s.order, e)
+	s.initial = len(queue)
+	for _, e := range s.order {
+		if s.changed[e] && !queued[e] {
+			queued[e] = true
+			queue = append(queue, e)
 		}
 	}
-	s.initial = len(s.order)
+	s.order, s.changed = queue, queued
+	s.skipped = 0
 	return s
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -150,14 +151,14 @@ func TestPagesHaveEveryRowOnce(t *testing.T) {
 	var got []spec.ProbeID
 	last := ""
 	for {
-		rows := table.Page(Filter{Node: "n0"}, func(r *Row) bool { return r.Pod.Name <= last }, 2)
+		rows := nextPage(table, Filter{Node: "n0"}, &last, 2)
 		if len(rows) == 0 {
 			break
 		}
 		for _, r := range rows {
-			got, last = append(got, r.ID), r.Pod.Name
+			got = append(got, r.ID)
 		}
-		if last == "pod-2" { // add one pod and remove another between pages
+		if len(got) == 2 { // add one pod and remove another between pages
 			table.Declare("new", spec.ObjectName{Namespace: "default", Name: "pod-0a"}, "n0",
 				1, []spec.ProbeState{{ID: spec.ProbeID{PodUID: "new"}}})
 			table.Forget("u8", 1)
@@ -219,13 +220,12 @@ func TestOrderCountsAndPagingSurviveChurn(t *testing.T) {
 				}
 				var paged []string
 				for last := ""; ; {
-					rows := table.Page(Filter{}, func(r *Row) bool { return key(r) <= last }, 4)
+					rows := nextPage(table, Filter{}, &last, 4)
 					if len(rows) == 0 {
 						break
 					}
 					for _, r := range rows {
-						last = key(&r)
-						paged = append(paged, last)
+						paged = append(paged, key(&r))
 					}
 				}
 				if !slices.Equal(paged, all) {
@@ -234,6 +234,18 @@ func TestOrderCountsAndPagingSurviveChurn(t *testing.T) {
 			},
 		})
 	})
+}
+
+// nextPage returns up to size rows after the key last, and advances that key.
+func nextPage(table *Table, f Filter, last *string, size int) (rows []Row) {
+	for key, row := range table.Scan(f, *last) {
+		if len(rows) == size {
+			break
+		}
+		rows = append(rows, row)
+		*last = key
+	}
+	return rows
 }
 
 func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
@@ -320,8 +332,8 @@ func TestStalledSubscriberDoesNotRetainRemovedRows(t *testing.T) {
 	if n := len(sub.order); n > 4 {
 		t.Errorf("%d rows are queued, want at most 4", n)
 	}
-	if n := len(table.unsorted) + len(table.order); n > 2*minGarbage {
-		t.Errorf("the table retains %d pods, want at most %d", n, 2*minGarbage)
+	if n := len(ordered.Values(table.order.Scan(ordered.Range{}))); n != 1 {
+		t.Errorf("the table retains %d pods, want 1", n)
 	}
 	if got := sub.Take(100); len(got) != 1 || got[0].Type != Added || got[0].Row.ID != live || !sub.Synced() {
 		t.Errorf("received %+v, synced %v; want only the existing row", got, sub.Synced())

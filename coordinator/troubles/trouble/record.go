@@ -257,6 +257,17 @@ func (r *Record) Outages(now time.Time) (outages []check.Outage) {
 	return uptime.AppendOutage(outages, lasting)
 }
 
+// OutageStarts returns each time at which a row of Outages can begin, until the Record changes.
+func (r *Record) OutageStarts() (starts []time.Time) {
+	for _, o := range r.Ended {
+		starts = append(starts, o.Start)
+	}
+	if r.isDown() {
+		starts = append(starts, r.Down.Start)
+	}
+	return starts
+}
+
 // beginOutage continues the last outage if start is before its end.
 func (r *Record) beginOutage(start time.Time) {
 	r.Down = Outage{Start: start, Count: 1}

@@ -150,6 +150,11 @@ func (a *Archive) Names() []spec.ObjectName {
 	return slices.AppendSeq(slices.Collect(maps.Keys(a.entries)), maps.Keys(a.held))
 }
 
+// Has reports whether a check is among Names.
+func (a *Archive) Has(name spec.ObjectName) bool {
+	return a.entries[name] != nil || a.held[name] != nil
+}
+
 // Describe notes the labels, the display name and the objective that a check has now. Past months
 // keep theirs. It reports whether its entry has changed.
 func (a *Archive) Describe(c *check.Check, running check.Month) bool {

@@ -45,6 +45,25 @@ func (t *Target) Totals(month check.Month) Totals {
 	return totals
 }
 
+// Sum returns the totals of targets that still exist. An outage that lasts has no End.
+func Sum(targets []Target, month check.Month) Totals {
+	sum := Totals{Month: month}
+	for _, target := range targets {
+		totals := target.Totals(month)
+		last := len(totals.Outages) - 1
+		if last >= 0 && uptime.IsOutage(target.Past.Current()) && totals.Outages[last].End.Equal(target.End) {
+			totals.Outages[last].End = time.Time{}
+		}
+		sum.addUnlimited(totals)
+		// Each cut sorts the outages, so many targets share one.
+		if len(sum.Outages) > 2*maxOutages {
+			sum.keepLongest(maxOutages)
+		}
+	}
+	sum.keepLongest(maxOutages)
+	return sum
+}
+
 func outageOf(id TargetID, part check.Outage) Outage {
 	return Outage{
 		Target: cmp.Or(part.PreviousTarget, excerpt.Truncate(id.URL, uptime.MaxOutageText)), Node: id.Node,

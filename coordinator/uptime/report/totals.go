@@ -73,6 +73,12 @@ func compareStarts(a, b Outage) int {
 // Add adds the totals of other targets in the same month. It does not keep the slices of its
 // argument.
 func (t *Totals) Add(other Totals) {
+	t.addUnlimited(other)
+	t.keepLongest(maxOutages)
+}
+
+// addUnlimited is like Add, but keeps all outages.
+func (t *Totals) addUnlimited(other Totals) {
 	t.Targets = max(t.Targets, other.Targets)
 	t.Measured += other.Measured
 	t.Down += other.Down
@@ -82,7 +88,6 @@ func (t *Totals) Add(other Totals) {
 	t.OutageCount += other.OutageCount
 	t.Shortened = t.Shortened || other.Shortened
 	t.Outages = append(t.Outages, other.Outages...)
-	t.keepLongest(maxOutages)
 	for _, span := range other.Spans {
 		t.addSpan(span)
 	}
