@@ -362,9 +362,10 @@ type Cache struct {
 	ready chan struct{}
 
 	mu         sync.Mutex
-	changed    chan struct{} // closed and replaced with each new view
-	reached    int64         // the store has confirmed that c.view is up to date until this revision
-	requesting bool          // true while a call of store.Progress is running
+	changed    chan struct{}           // closed and replaced with each new view
+	reached    int64                   // the store has confirmed that c.view is up to date until this revision
+	requesting bool                    // true while a call of store.Progress is running
+	waiters    map[chan struct{}]int64 // the calls of Wait, with their revisions
 	subs       map[*Subscription]struct{}
 	ring       []Changes // the latest batches of changes without their records, oldest first
 	size       int       // number of changes in ring
@@ -374,6 +375,7 @@ type Cache struct {
 // NewCache returns an empty cache of the store s. Call Run to fill it.
 func NewCache(s Store, log *slog.Logger) *Cache {
 	c := &Cache{store: s, log: log, changed: make(chan struct{}), subs: map[*Subscription]struct{}{}, ready: make(chan struct{})}
+	c.waiters = map[chan struct{}]int64{}
 	c.view.Store(emptyView)
 	return c
 }
@@ -495,11 +497,22 @@ func deletions(old *View, recs []Record, revision int64) (gone []Change) {
 	return gone
 }
 
-// publishLocked makes v the current view and wakes all waiters.
+// publishLocked makes v the current view and wakes the callers that wait for it.
 func (c *Cache) publishLocked(v *View) {
 	c.view.Store(v)
 	close(c.changed)
 	c.changed = make(chan struct{})
+	for woken, revision := range c.waiters {
+		if c.includesLocked(revision) {
+			close(woken)
+			delete(c.waiters, woken)
+		}
+	}
+}
+
+// includesLocked reports whether the view has all changes up to a revision.
+func (c *Cache) includesLocked(revision int64) bool {
+	return max(c.reached, c.View().Revision()) >= revision
 }
 
 func (c *Cache) apply(changes Changes) {
@@ -535,19 +548,31 @@ func (c *Cache) apply(changes Changes) {
 // be lower afterwards, because writes by other applications on the same etcd do not create a new
 // view.
 func (c *Cache) Wait(ctx context.Context, revision int64) error {
-	for {
-		c.mu.Lock()
-		changed, reached := c.changed, c.reached
+	c.mu.Lock()
+	if c.includesLocked(revision) {
 		c.mu.Unlock()
-		if max(reached, c.View().Revision()) >= revision {
-			return nil
-		}
+		return nil
+	}
+	woken := make(chan struct{})
+	c.waiters[woken] = revision
+	c.mu.Unlock()
+	tick := time.NewTicker(progressInterval)
+	defer tick.Stop()
+	for {
+		before := c.View().Revision()
 		select {
+		case <-woken:
+			return nil
 		case <-ctx.Done():
+			c.mu.Lock()
+			delete(c.waiters, woken)
+			c.mu.Unlock()
 			return ctx.Err()
-		case <-changed:
-		case <-time.After(progressInterval):
-			c.requestProgress(ctx)
+		case <-tick.C:
+			// The request costs a write on an old etcd, so skip it while changes still arrive.
+			if c.View().Revision() == before {
+				c.requestProgress(ctx)
+			}
 		}
 	}
 }

@@ -661,3 +661,20 @@ func TestFollowStartsOverAfterFallingBehind(t *testing.T) {
 		}
 	})
 }
+
+func TestAChangeCostsNothingForTheWaitersOfLaterRevisions(t *testing.T) {
+	bubble(t, func(b *bench) {
+		change := func() {
+			_, _ = b.memory.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("a"), Value: &spec.Binding{}}}})
+			synctest.Wait()
+		}
+		alone := testing.AllocsPerRun(20, change)
+		const waiters = 200
+		for range waiters {
+			go func() { _ = b.Wait(b.ctx, 1000) }()
+		}
+		if got := testing.AllocsPerRun(20, change); got > alone+waiters/2 {
+			t.Errorf("a change makes %v allocations with waiters, and %v without", got, alone)
+		}
+	})
+}
