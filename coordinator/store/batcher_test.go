@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -77,5 +78,28 @@ func TestCanceledWriterReturnsAtOnceAndDoesNotFailTheOthers(t *testing.T) {
 		if !slices.Equal(s.sizes, []int{1, 2}) {
 			t.Errorf("requests of %v transactions, want none for the writer that left before its turn", s.sizes)
 		}
+	})
+}
+
+func TestBatcherNeverRepeatsARequestWithAnUnknownOutcome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := storetest.NewFaults(memory.New())
+		s.On(func(c storetest.Call) storetest.Fault { return storetest.Fault{Unanswered: len(c.Txns) > 1} })
+		for _, result := range storetest.CommitTogether(t, s, []store.Txn{create("a"), create("b")}) {
+			if !errors.Is(result.Err, store.ErrUnknown) {
+				t.Error(result.Err)
+			}
+		}
+	})
+}
+
+func TestWritersDoNotPileUpBehindASlowStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		storetest.CommitTogether(t, &slowStore{Store: memory.New()}, slices.Repeat([]store.Txn{create("a")}, 100))
+		if took := time.Since(start); took > 20*time.Second {
+			t.Errorf("the last writer has waited for %v", took)
+		}
+		time.Sleep(time.Second) // the last request ends
 	})
 }

@@ -64,6 +64,8 @@ var tests = map[string]func(t *testing.T, h Harness){
 	"a missing lease is ignored if the conditions fail":            leaseGoneConflict,
 	"exactly one of many competing writers wins":                   race,
 	"concurrent conditional increments are not lost":               counters,
+	"batched writes have the results of a serial order":            serialBatches,
+	"a batch over the limits fails none of its transactions":       largeBatches,
 	"a closed store returns ErrClosed":                             closed,
 }
 
