@@ -438,12 +438,21 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 		}
 		nested[i] = clientv3.OpTxn(compares(t.If), ops, nil)
 	}
+	// The quota of an older etcd, such as 3.4.23, ignores nested puts. That etcd does not report
+	// its quota to checkQuota either. A plain put makes it refuse further objects when it is full.
+	if s.server == nil && priorityOf(ts) < clusterState {
+		mark, err := s.ops([]store.Write{{Key: markKey, Value: &spec.Blob{}}}, &budget)
+		if err != nil {
+			return 0, nil, err
+		}
+		nested = append(nested, mark...)
+	}
 	resp, err := s.write(ctx, nil, nested, store.MaxRoundBytes-budget, ts...)
 	if err != nil {
 		return 0, nil, err
 	}
 	errs := make([]error, len(ts))
-	for i, r := range resp.Responses {
+	for i, r := range resp.Responses[:len(ts)] {
 		if !r.GetResponseTxn().GetSucceeded() {
 			errs[i] = store.ErrConflict
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
+	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/tools/testenv"
 )
@@ -243,5 +245,49 @@ func TestAStartFreesSpace(t *testing.T) {
 	s = open(t, dir, minQuota)
 	if err := s.Writable(t.Context()); err != nil || s.UsedBytes() > minQuota/2 {
 		t.Errorf("got %v, with %d bytes", err, s.UsedBytes())
+	}
+}
+
+// The quota of etcd 3.4.23 ignores the puts of nested transactions (costTxnReq in
+// etcdserver/quota.go). Version 3.7.5 counts them.
+func TestBatchesOfUsersObjectsKeepTheQuotaOfAnOldEtcd(t *testing.T) {
+	testenv.Slow(t, "starts etcd in child processes")
+	t.Parallel()
+	cluster := etcdtest.StartCluster(t, etcdtest.ClusterConfig{Program: testenv.Program(t, "etcd"), QuotaBytes: 256 << 10})
+	s := connect(t, ClientConfig{Endpoints: cluster.URLs(), Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)})
+	commit := func(p priority) error {
+		_, _, err := s.CommitEach(t.Context(), []store.Txn{{Then: samples()[p]}})
+		return err
+	}
+	var err error
+	for i := 0; i < 100 && !errors.Is(err, store.ErrFull); i++ {
+		time.Sleep(commitInterval)
+		err = commit(userObjects)
+	}
+	if !errors.Is(err, store.ErrFull) {
+		t.Error("a write far above the quota:", err)
+	}
+	if err := commit(removal); err != nil {
+		t.Error("a deletion:", err)
+	}
+}
+
+func TestAFullStoreAcceptsTheMoreImportantWritesOfABatch(t *testing.T) {
+	t.Parallel()
+	s := open(t, t.TempDir(), minQuota)
+	fillUp(t, s, userObjects)
+	var txns []store.Txn
+	for p, writes := range samples() {
+		writes[0].Key.Name = fmt.Sprint("priority-", p)
+		txns = append(txns, store.Txn{Then: writes[:1]})
+	}
+	for p, result := range storetest.CommitTogether(t, s, txns) {
+		var want error
+		if priority(p) == userObjects {
+			want = store.ErrFull
+		}
+		if !errors.Is(result.Err, want) {
+			t.Errorf("priority %d: got %v, want %v", p, result.Err, want)
+		}
 	}
 }

@@ -174,8 +174,8 @@ func (s *Store) deliver(ctx context.Context, w *watch, resp *clientv3.WatchRespo
 	}
 }
 
-// markKey is the key of an empty record that is never read. Progress and refreshSize write it for
-// the side effects of a write.
+// markKey is the key of an empty record that is never read. It is written only for the side effects
+// of a write.
 var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 
 // Progress implements store.Store. Old etcd versions can send a progress notification ahead of

@@ -49,6 +49,8 @@ type ClusterConfig struct {
 	Program string
 	// Disks has a directory for the data of each member. Without it, they never sync their files.
 	Disks []string
+	// QuotaBytes limits the size of the database. Zero means etcd's default.
+	QuotaBytes int64
 }
 
 // Cluster is an etcd of three processes, with etcd's default timeouts. The members have different
@@ -101,7 +103,7 @@ func StartCluster(t *testing.T, cfg ClusterConfig) *Cluster {
 			"name": fmt.Sprint("m", i), "data-dir": filepath.Join(dir, "data"), "initial-cluster": strings.Join(peers, ","),
 			"listen-client-urls": m.URL, "advertise-client-urls": m.URL,
 			"listen-peer-urls": "http://" + address(i, peerPort), "initial-advertise-peer-urls": m.peerURL,
-			"logger": "zap", "log-level": "panic", "unsafe-no-fsync": cfg.Disks == nil, "bcrypt-cost": 4,
+			"logger": "zap", "log-level": "panic", "unsafe-no-fsync": cfg.Disks == nil, "bcrypt-cost": 4, "quota-backend-bytes": cfg.QuotaBytes,
 		})
 		c.noError(err)
 		c.noError(os.WriteFile(m.configFile, config, 0o600))
