@@ -188,6 +188,8 @@ type API struct {
 	cfg       Config
 	deps      Deps
 	allocator *servicenet.Allocator
+	// writes lets the concurrent writes of users share a commit.
+	writes *store.Batcher
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
 	// limitedSlot is a semaphore with one slot; see resource.serializeLimited.
@@ -202,6 +204,7 @@ type API struct {
 // New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
 	a := &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
+	a.writes = store.NewBatcher(deps.Store)
 	a.limitedSlot = make(chan struct{}, 1)
 	a.orders = newOrders(deps.Cache)
 	a.versions = map[*kind.Kind]*versions{}
@@ -300,7 +303,7 @@ func selectorIn(field, s string) (spec.Selector, error) {
 // record at writes[0].Key still has the given revision.
 func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write) (int64, error) {
 	key := writes[0].Key
-	rev, err := a.deps.Store.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: writes})
+	rev, err := a.writes.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: writes})
 	if err != nil {
 		return 0, fmt.Errorf("write %s: %w", key, err)
 	}

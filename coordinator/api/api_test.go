@@ -563,7 +563,8 @@ func TestDeleteRetriesAfterConflict(t *testing.T) {
 			}
 			return f
 		})
-		if err := remove(); err != nil || !slices.Equal(calls, []storetest.Op{storetest.Get, storetest.Commit, storetest.Get, storetest.Commit}) {
+		want := []storetest.Op{storetest.Get, storetest.CommitEach, storetest.Get, storetest.CommitEach}
+		if err := remove(); err != nil || !slices.Equal(calls, want) {
 			t.Errorf("%s: %v, after %v", what, err, calls)
 		}
 	}

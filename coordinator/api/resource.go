@@ -357,6 +357,12 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 	if req.AllowMissing && req.Object != nil && req.Object.GetMeta().GetName() == "" {
 		return r.create(ctx, req)
 	}
+	// A creation needs no read, because its write fails if the cache is behind.
+	if r.seemsToCreate(req) {
+		if resp, err := r.create(ctx, req); !errors.Is(err, ErrExists) {
+			return resp, err
+		}
+	}
 	object, warnings, err := r.admit(req.Object)
 	resp := writeResponse(musterv1.WriteResult_WRITE_RESULT_UNCHANGED, object, warnings)
 	if err != nil {
@@ -394,6 +400,16 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 	}
 	r.respond(req, old, object, revision, &resp)
 	return resp, nil
+}
+
+// seemsToCreate reports whether an update stores a new object, according to the cache.
+func (r *resource) seemsToCreate(req kind.Request) bool {
+	if !req.AllowMissing || req.ValidateOnly || req.Object == nil {
+		return false
+	}
+	meta := req.Object.GetMeta()
+	name, err := objectName(meta.GetNamespace(), meta.GetName())
+	return err == nil && meta.GetUid() == "" && r.deps.Cache.View().Lookup(r.key(name)) == nil
 }
 
 func (r *resource) respond(req kind.Request, old, object spec.Object, revision int64, resp *kind.Response) {

@@ -306,7 +306,7 @@ func TestResponderLosesTheRaceAgainstAnEditorWhoTakesACheckOver(t *testing.T) {
 		labeled.Labels = map[string]string{"public": "true"}
 		takeOver := sync.OnceFunc(func() { responder.put(key, &labeled) })
 		responder.faults.On(func(call storetest.Call) storetest.Fault {
-			if call.Op == storetest.Commit {
+			if call.Op == storetest.CommitEach {
 				takeOver()
 			}
 			return storetest.Fault{}
