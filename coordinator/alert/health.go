@@ -213,6 +213,12 @@ func (a *Alerter) needsReceiverLocked() bool {
 	return false
 }
 
+// ReceiverNames returns the sorted names of the receivers, without heartbeats. Unlike Receivers, it
+// reads neither the stored settings nor the alerts.
+func (a *Alerter) ReceiverNames() []string {
+	return slices.Compact(slices.Sorted(slices.Values(a.names)))
+}
+
 // Receivers describes all receivers and heartbeats. A URL with several names is listed once for
 // each.
 func (a *Alerter) Receivers() (all []ReceiverStatus) {

@@ -32,6 +32,7 @@ type Alerter interface {
 	Select(ctx context.Context, id string, matchers []silence.Matcher) []alert.Status
 	Silenced(name string) int
 	Receivers() []alert.ReceiverStatus
+	ReceiverNames() []string
 	DeleteReceiver(ctx context.Context, name string) error
 	Test(ctx context.Context, name string) []alert.ReceiverStatus
 	Warnings() []alert.Warning
@@ -129,8 +130,6 @@ func receiversToProto(receivers []alert.ReceiverStatus) (all []*musterv1.Receive
 	return all
 }
 
-func (a *API) receivers() []*musterv1.Receiver { return receiversToProto(a.deps.Alerter.Receivers()) }
-
 func sendsAlerts(c *check.Check) bool {
 	return !c.Spec.NoAlert && c.Annotations[spec.AnnotationAlert] != "false"
 }
@@ -140,7 +139,7 @@ func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 	if !sendsAlerts(c) {
 		return nil
 	}
-	known := display.ReceiverNames(a.receivers())
+	known := a.deps.Alerter.ReceiverNames()
 	if len(known) == 0 {
 		return []string{display.NoReceiver}
 	}
@@ -163,7 +162,7 @@ func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 func (a *API) lacksReceiver() bool {
 	for c := range store.AllOf[*check.Check](a.deps.Cache.View(), store.Checks) {
 		if sendsAlerts(c) {
-			return len(display.ReceiverNames(a.receivers())) == 0
+			return len(a.deps.Alerter.ReceiverNames()) == 0
 		}
 	}
 	return false

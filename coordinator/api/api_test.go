@@ -1242,6 +1242,7 @@ func TestTheCauseOfAnInternalErrorIsLoggedAndNotSent(t *testing.T) {
 
 type noReceivers struct{ Alerter }
 
+func (noReceivers) ReceiverNames() []string           { return nil }
 func (noReceivers) Receivers() []alert.ReceiverStatus { return nil }
 func (noReceivers) Warnings() []alert.Warning         { return nil }
 func (noReceivers) Silenced(string) int               { return 0 }

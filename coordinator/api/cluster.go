@@ -31,7 +31,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	resp := &musterv1.GetStatusResponse{
 		Version: s.cfg.Version, ClusterId: s.cfg.ClusterID, CheckVersion: check.Version,
 		LeaseTtl: durationpb.New(s.cfg.LeaseTTL), Addresses: s.cfg.Addresses,
-		Nodes: map[string]int32{}, Probes: map[string]int32{}, Receivers: s.receivers(),
+		Nodes: map[string]int32{}, Probes: map[string]int32{}, Receivers: receiversToProto(s.deps.Alerter.Receivers()),
 		ProbeResults: s.deps.Probes.TotalAttempts(), Writable: true,
 	}
 	for _, verdict := range []spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultUnknown} {

@@ -38,6 +38,16 @@ func (f fixedAlerter) Scan(keys ordered.Range, selected func(rules.Key, *rules.A
 
 func (f fixedAlerter) Receivers() []alert.ReceiverStatus { return f.receivers }
 
+func (f fixedAlerter) ReceiverNames() (names []string) {
+	for _, r := range f.receivers {
+		if r.Kind != receiver.Heartbeat {
+			names = append(names, r.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 func (f fixedAlerter) Silenced(string) int { return 0 }
 
 func (f fixedAlerter) Select(_ context.Context, id string, matchers []silence.Matcher) []alert.Status {
