@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -202,11 +203,13 @@ func (r *imageRun) finish() (err error) {
 			names = append(names, image.names()...)
 		}
 		slices.Sort(names)
+		out := bufio.NewWriter(r.env.Stdout)
 		for _, name := range slices.Compact(names) {
-			fmt.Fprintln(r.env.Stdout, name)
+			fmt.Fprintln(out, name)
 		}
+		err = out.Flush()
 	case !r.printer.IsTable():
-		err = r.printer.Value(output.List(r.results, nodeImage.value))
+		err = output.List(r.printer, r.results, nodeImage.value)
 	}
 	if err != nil {
 		return err

@@ -166,7 +166,7 @@ func listTokens(ctx context.Context, o *command.Options, c *object.Client) error
 		return err
 	}
 	if o.Printer.Format != "table" {
-		return o.Printer.Value(output.List(r.GetTokens(), tokenValue))
+		return output.List(o.Printer, r.GetTokens(), tokenValue)
 	}
 	now, err := c.Now(ctx)
 	if err != nil {

@@ -227,9 +227,10 @@ func (d *description) head(level int, name string) {
 // the columns of its table row.
 func (d *description) columns(i object.Item) {
 	d.meta(i.Object.GetMeta())
+	cells := i.Cells()
 	for n, c := range i.Kind.Columns {
 		if c.Name != "NAME" && c.Name != "AGE" {
-			d.line(0, c.Name[:1]+strings.ToLower(c.Name[1:]), i.Cells[n])
+			d.line(0, c.Name[:1]+strings.ToLower(c.Name[1:]), cells[n])
 		}
 	}
 }

@@ -165,9 +165,9 @@ func (g *getFlags) parse(p *output.Printer) (err error) {
 	return nil
 }
 
-// filterAndSort applies --field-selector and --sort-by.
+// filterAndSort applies --field-selector and --sort-by. It modifies items.
 func (g *getFlags) filterAndSort(items []object.Item) ([]object.Item, error) {
-	var kept []object.Item
+	kept := items[:0]
 	for n := range items {
 		ok, err := matchFields(&items[n], g.terms)
 		if err != nil {

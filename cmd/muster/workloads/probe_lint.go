@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -168,12 +169,16 @@ func lintPods(ctx context.Context, o *command.Options, c *object.Client, names [
 
 // printLint prints the warnings and returns an error if there are any.
 func printLint(o *command.Options, all []lintWarning) error {
+	out := bufio.NewWriter(o.Env.Stdout)
 	for _, u := range all {
 		if o.Output != "json" {
-			fmt.Fprintf(o.Env.Stdout, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
-		} else if err := json.NewEncoder(o.Env.Stdout).Encode(u); err != nil {
+			fmt.Fprintf(out, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
+		} else if err := json.NewEncoder(out).Encode(u); err != nil {
 			return err
 		}
+	}
+	if err := out.Flush(); err != nil {
+		return err
 	}
 	if len(all) == 0 {
 		return nil

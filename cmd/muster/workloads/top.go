@@ -137,7 +137,7 @@ func topPods(ctx context.Context, o *command.Options, c *object.Client, t *topFl
 	}
 	sortUsages(t, pods, (*musterv1.PodUsage).GetUsage)
 	if o.Output == "json" {
-		return o.Printer.Value(output.List(pods, podUsageValue))
+		return output.List(o.Printer, pods, podUsageValue)
 	}
 	if len(pods) == 0 {
 		return o.PrintNone(kind.Pod, "pods")
@@ -194,7 +194,7 @@ func topNodes(ctx context.Context, o *command.Options, c *object.Client, t *topF
 	}
 	sortUsages(t, nodes, (*musterv1.NodeUsage).GetMachine)
 	if o.Output == "json" {
-		return o.Printer.Value(output.List(nodes, nodeUsageValue))
+		return output.List(o.Printer, nodes, nodeUsageValue)
 	}
 	if len(nodes) == 0 {
 		return o.PrintNone(kind.Node, "nodes")
@@ -248,7 +248,7 @@ func topProbes(ctx context.Context, o *command.Options, c *object.Client, _ *top
 	}
 	slices.SortStableFunc(probes, func(a, b *musterv1.ProbeUsage) int { return cmp.Compare(price(b), price(a)) })
 	if o.Output == "json" {
-		return o.Printer.Value(output.List(probes, probeUsageValue))
+		return output.List(o.Printer, probes, probeUsageValue)
 	}
 	if len(probes) == 0 {
 		return o.PrintNone(kind.Probe, "probes")

@@ -18,8 +18,8 @@ type Item struct {
 	ID kind.ID
 	// Object is the API object. It is nil for read-only kinds, such as probes and failovers.
 	Object kind.Message
-	// Cells is the object's table row, including the columns that only "-o wide" shows.
-	Cells []string
+	// Cells returns the object's table row, including the columns that only "-o wide" shows.
+	Cells func() []string
 	// Value returns the object as "-o json" prints it.
 	Value func() any
 }
@@ -41,7 +41,9 @@ func NewItem(k *kind.Kind, m proto.Message) Item {
 		return Item{Kind: k}
 	}
 	id := k.ID(m)
-	i := Item{Kind: k, Namespace: id.Namespace, Name: id.Name, ID: id, Cells: k.Row(m), Value: func() any { return JSONValue(k, m) }}
+	i := Item{Kind: k, Namespace: id.Namespace, Name: id.Name, ID: id}
+	i.Cells = func() []string { return k.Row(m) }
+	i.Value = func() any { return JSONValue(k, m) }
 	if object, ok := m.(kind.Message); ok {
 		i.Object = object
 		i.UID = object.GetMeta().GetUid()

@@ -63,7 +63,7 @@ func (c *Client) Find(ctx context.Context, k *kind.Kind, namespace, name string)
 // start.
 func (c *Client) List(ctx context.Context, k *kind.Kind, q Query) ([]Item, int64, error) {
 	objects, revision, err := ListAll[proto.Message](ctx, c, k, q.request(k))
-	var items []Item
+	items := make([]Item, 0, len(objects))
 	for _, m := range objects {
 		// Filter by name here, because the API can't do that for lists of events, nodes and
 		// members. For outages, the API also lets "web" match "deployment/web".

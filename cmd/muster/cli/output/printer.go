@@ -3,13 +3,13 @@
 package output
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/liggitt/tabwriter"
@@ -30,19 +30,22 @@ var Formats = []string{
 	"go-template=…", "go-template-file=…", "template=…", "templatefile=…", "custom-columns=…", "custom-columns-file=…",
 }
 
-// Printer writes objects in one output format, mostly with kubectl's printers.
+// Printer writes objects in one output format, mostly with kubectl's printers. Each call writes all
+// of its output before it returns, and fails if a write has failed.
 type Printer struct {
-	out, warnings io.Writer
+	// out remembers the first failed write, and Flush returns its error.
+	out      *bufio.Writer
+	warnings io.Writer
 	// Format is the output format from -o, such as "json". A "-file" suffix is removed, so
 	// "jsonpath-file" becomes "jsonpath".
 	Format string
 
-	// yaml is reused for all calls, because it remembers whether it has already printed an object.
-	// During a watch, it prints "---" before each object except the first.
-	yaml     printers.YAMLPrinter
-	path     *JSONPath
-	template *printers.GoTemplatePrinter
-	custom   []customColumn
+	// hasPrinted is true after the first document. During a watch, YAML needs "---" before each
+	// further one.
+	hasPrinted bool
+	path       *JSONPath
+	template   *printers.GoTemplatePrinter
+	custom     []customColumn
 
 	Options printers.PrintOptions
 	// WithKind prefixes the names in tables with their kind.
@@ -55,7 +58,7 @@ type Printer struct {
 func NewPrinter(env cli.Env, output string) (*Printer, error) {
 	name, text, hasValue := strings.Cut(output, "=")
 	format, fromFile := strings.CutSuffix(name, "file")
-	p := &Printer{out: env.Stdout, warnings: env.Stderr, Format: cmp.Or(strings.TrimSuffix(format, "-"), "table")}
+	p := &Printer{out: bufio.NewWriter(env.Stdout), warnings: env.Stderr, Format: cmp.Or(strings.TrimSuffix(format, "-"), "table")}
 	switch takesValue := slices.Contains(Formats, name+"=…"); {
 	case hasValue && !takesValue:
 		return nil, cli.Usagef("-o %s: want -o %s, which takes no value", output, name)
@@ -106,11 +109,11 @@ func (p *Printer) List(items []object.Item, revision int64, bare bool) error {
 		for i := range items {
 			fmt.Fprintln(p.out, items[i].Ref())
 		}
-		return nil
+		return p.out.Flush()
 	case bare && len(items) == 1:
 		return p.Value(p.valueOf(items[0]))
 	}
-	return p.Value(listValue(Map(items, p.valueOf), revision))
+	return printList(p, items, p.valueOf, revision)
 }
 
 // valueOf returns the value that "-o json" prints for an item. Enum values that this client does
@@ -123,48 +126,56 @@ func (p *Printer) valueOf(i object.Item) any {
 	return v
 }
 
-// listValue wraps values in a Kubernetes List.
-func listValue[V any](values []V, revision int64) any {
-	meta := map[string]any{"resourceVersion": ""}
-	if revision != 0 {
-		meta["resourceVersion"] = strconv.FormatInt(revision, 10)
-	}
-	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": append([]V{}, values...)}
-}
-
-// List converts each element of the slice with the given function, and wraps the results in a
-// Kubernetes List.
-func List[T, V any](all []T, value func(T) V) any { return listValue(Map(all, value), 0) }
-
 // One prints a single item that a watch has delivered.
 func (p *Printer) One(i object.Item) error { return p.List([]object.Item{i}, 0, true) }
 
-// Value prints v as JSON, as YAML or through a template.
+// Value prints v as JSON, as YAML or through a template. If that conversion fails, it prints
+// nothing: a failed Go template dumps the whole object, which may be a Secret.
 func (p *Printer) Value(v any) error {
-	text, err := json.MarshalIndent(v, "", "  ")
+	text, err := p.encode(v)
 	if err != nil {
 		return err
 	}
+	return p.writeDocument(text)
+}
+
+// encode returns v in the printer's format.
+func (p *Printer) encode(v any) ([]byte, error) {
+	if p.Format == "yaml" {
+		return YAML(v)
+	}
+	text, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return nil, err
+	}
+	var b bytes.Buffer
 	switch p.Format {
 	case "json":
-		_, err = fmt.Fprintf(p.out, "%s\n", text)
-		return err
-	case "yaml":
-		return p.yaml.PrintObj(&runtime.Unknown{Raw: escapeForYAML(text)}, p.out)
+		return append(text, '\n'), nil
 	case "kyaml":
-		return new(printers.KYAMLPrinter).PrintObj(&runtime.Unknown{Raw: escapeForYAML(text)}, p.out)
+		err = new(printers.KYAMLPrinter).PrintObj(&runtime.Unknown{Raw: escapeForYAML(text)}, &b)
 	case "jsonpath", "jsonpath-as-json":
-		return p.path.Print(p.out, text, p.Format == "jsonpath-as-json")
+		err = p.path.Print(&b, text, p.Format == "jsonpath-as-json")
 	case "go-template", "template":
-		// Buffer the output, and discard it on failure. If the template fails, the printer dumps
-		// the whole object, which may be a Secret.
-		var b bytes.Buffer
-		if err = p.template.PrintObj(&runtime.Unknown{Raw: text}, &b); err == nil {
-			_, err = b.WriteTo(p.out)
-		}
-		return err
+		err = p.template.PrintObj(&runtime.Unknown{Raw: text}, &b)
+	default:
+		err = cli.Usagef("-o %s: this command does not support the format", p.Format)
 	}
-	return cli.Usagef("-o %s: this command does not support the format", p.Format)
+	return b.Bytes(), err
+}
+
+// writeDocument prints the parts of one encoded value.
+func (p *Printer) writeDocument(parts ...[]byte) error {
+	if p.Format == "yaml" && p.hasPrinted {
+		fmt.Fprintln(p.out, "---")
+	}
+	p.hasPrinted = true
+	for _, part := range parts {
+		if _, err := p.out.Write(part); err != nil {
+			return err
+		}
+	}
+	return p.out.Flush()
 }
 
 // tables prints the items as tables. It starts a new table whenever the kind changes.
@@ -198,7 +209,10 @@ func (p *Printer) rows(items []object.Item) error {
 	if err := printRows(items, options); err != nil {
 		return err
 	}
-	return p.table.Flush()
+	if err := p.table.Flush(); err != nil {
+		return err
+	}
+	return p.out.Flush()
 }
 
 func (p *Printer) standardRows(items []object.Item, options printers.PrintOptions) error {
@@ -212,7 +226,7 @@ func (p *Printer) standardRows(items []object.Item, options printers.PrintOption
 	}
 	for _, i := range items {
 		meta := metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Namespace: i.Namespace, Labels: i.Meta().GetLabels()}}
-		cells := Map(i.Cells, func(cell string) any { return excerpt.OneLine(cell) })
+		cells := Map(i.Cells(), func(cell string) any { return excerpt.OneLine(cell) })
 		if p.WithKind && cells[0] == i.Name {
 			cells[0] = i.Ref()
 		}

@@ -1,9 +1,11 @@
 package output
 
 import (
+	"bufio"
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/liggitt/tabwriter"
@@ -14,7 +16,7 @@ import (
 // Map applies a function to every element of a slice and returns the results. It returns nil if the
 // slice is empty.
 func Map[T, U any](in []T, of func(T) U) []U {
-	var out []U
+	out := slices.Grow([]U(nil), len(in))
 	for _, x := range in {
 		out = append(out, of(x))
 	}
@@ -85,12 +87,13 @@ func Fields(out io.Writer, column int, fields [][2]string) error {
 
 // JSONLines prints each value as one line of JSON.
 func JSONLines[T any](out io.Writer, values []T) error {
-	enc := json.NewEncoder(out)
+	buffer := bufio.NewWriter(out)
+	enc := json.NewEncoder(buffer)
 	enc.SetEscapeHTML(false)
 	for _, v := range values {
 		if err := enc.Encode(v); err != nil {
 			return err
 		}
 	}
-	return nil
+	return buffer.Flush()
 }
