@@ -110,22 +110,42 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 		if err != nil {
 			return err
 		}
-		failed := len(refs) == 0
-		for _, ref := range refs {
-			switch done, err := p.apply(ctx, c, ref, now); {
-			case err == nil && o.AllNamespaces:
-				fmt.Fprintln(o.Env.Stdout, ref, "in namespace", ref.Namespace, done)
-			case err == nil:
-				fmt.Fprintln(o.Env.Stdout, ref, done)
-			case ctx.Err() != nil:
-				return err
-			default:
-				fmt.Fprintln(o.Env.Stderr, apicall.Explain(err))
-				failed = true
-			}
-		}
-		return cli.ReportedIf(failed)
+		return p.applyAll(ctx, o, c, refs, now)
 	})
+}
+
+// pauseResult is the result for one check or notice.
+type pauseResult struct {
+	// done is a text for the user, such as "resumed".
+	done    string
+	warning string
+	err     error
+}
+
+// applyAll changes the objects in parallel, and prints the results in order.
+func (p *pause) applyAll(ctx context.Context, o *command.Options, c *object.Client, refs []object.Ref, now time.Time) error {
+	failure := cli.ReportedIf(len(refs) == 0)
+	object.InOrder(len(refs), object.MaxConcurrentWrites, func(i int) pauseResult {
+		return p.apply(ctx, c, refs[i], now)
+	}, func(i int, r pauseResult) bool {
+		if r.warning != "" {
+			c.Warnings = append(c.Warnings, r.warning)
+		}
+		switch ref := refs[i]; {
+		case r.err == nil && o.AllNamespaces:
+			fmt.Fprintln(o.Env.Stdout, ref, "in namespace", ref.Namespace, r.done)
+		case r.err == nil:
+			fmt.Fprintln(o.Env.Stdout, ref, r.done)
+		case ctx.Err() != nil:
+			failure = r.err
+			return false
+		default:
+			fmt.Fprintln(o.Env.Stderr, apicall.Explain(r.err))
+			failure = cli.ErrReported
+		}
+		return true
+	})
+	return failure
 }
 
 // refusePause returns the error for a pause of an object that has alerts, but is no check.
@@ -149,11 +169,11 @@ func outageOf(status *musterv1.CheckStatus) string {
 	return ""
 }
 
-// apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as
-// "resumed".
-func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref, now time.Time) (done string, err error) {
+// apply pauses or resumes one check, or ends one notice.
+func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref, now time.Time) pauseResult {
 	if ref.Kind == kind.Notice {
-		return endNotice(ctx, c, ref, now)
+		done, err := endNotice(ctx, c, ref, now)
+		return pauseResult{done: done, err: err}
 	}
 	var until, notice, outage string
 	if p.length > 0 {
@@ -175,19 +195,22 @@ func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref, now
 		check.Meta.Annotations = annotations
 		return nil
 	})
+	r := pauseResult{err: err}
 	if err == nil && outage != "" && until != "" {
-		c.Warnings = append(c.Warnings, fmt.Sprintf(`%s is %s. The pause ends its alert, shows as maintenance, and leaves the outage out of `+
-			`its uptime. To stop only the messages, run "muster resume %[1]s", and then "muster ack %[1]s" or "muster silence %[1]s"`, ref, outage))
+		r.warning = fmt.Sprintf(`%s is %s. The pause ends its alert, shows as maintenance, and leaves the outage out of `+
+			`its uptime. To stop only the messages, run "muster resume %[1]s", and then "muster ack %[1]s" or "muster silence %[1]s"`, ref, outage)
 	}
 	switch {
 	case until != "":
-		return "paused until " + until, err
+		r.done = "paused until " + until
 	case notice != "":
-		return fmt.Sprintf(`is still paused by notice/%s; "muster resume notice/%[1]s" ends that`, notice), err
+		r.done = fmt.Sprintf(`is still paused by notice/%s; "muster resume notice/%[1]s" ends that`, notice)
 	case now.Before(absentUntil):
-		return "still has paused targets, because their source no longer lists them", err
+		r.done = "still has paused targets, because their source no longer lists them"
 	case changed:
-		return "resumed", err
+		r.done = "resumed"
+	default:
+		r.done = "is not paused"
 	}
-	return "is not paused", err
+	return r
 }

@@ -50,20 +50,37 @@ func runDescribe(ctx context.Context, o *command.Options, args []string) error {
 	}
 	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		targets, _, err := o.Targets(ctx, c, objects, nil, false)
-		for i, t := range targets {
-			text, err := describe(ctx, c, t)
-			if err != nil {
-				return err
-			}
-			if i > 0 {
-				text = "\n\n" + text
-			}
-			if _, err := io.WriteString(o.Env.Stdout, text); err != nil {
-				return err
-			}
+		if err != nil {
+			return err
 		}
-		return err
+		return describeAll(ctx, o.Env.Stdout, c, targets)
 	})
+}
+
+// maxConcurrentDescriptions limits the objects that are read in parallel. The limit is low because
+// one description may need a list of all pods in a namespace.
+const maxConcurrentDescriptions = 8
+
+// describeAll prints the descriptions in order, and stops at the first error.
+func describeAll(ctx context.Context, out io.Writer, c *object.Client, targets []object.Ref) (failure error) {
+	type result struct {
+		text string
+		err  error
+	}
+	object.InOrder(len(targets), maxConcurrentDescriptions, func(i int) result {
+		text, err := describe(ctx, c, targets[i])
+		if i > 0 {
+			text = "\n\n" + text
+		}
+		return result{text, err}
+	}, func(_ int, r result) bool {
+		failure = r.err
+		if failure == nil {
+			_, failure = io.WriteString(out, r.text)
+		}
+		return failure == nil
+	})
+	return failure
 }
 
 func describe(ctx context.Context, c *object.Client, t object.Ref) (string, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -156,23 +157,30 @@ func runMeta(ctx context.Context, o *command.Options, m *metaField, f metaFlags,
 			return err
 		}
 		f.many = len(targets) > 1
-		for _, t := range targets {
-			if err := editMeta(ctx, o, c, m, f, changes, t); err != nil {
-				fmt.Fprintf(o.Env.Stderr, "%s\n", apicall.Explain(t.WrapNotFound(err)))
+		texts := make([]strings.Builder, len(targets))
+		var writeErr error
+		object.InOrder(len(targets), object.MaxConcurrentWrites, func(i int) error {
+			return editMeta(ctx, &texts[i], c, m, f, changes, targets[i])
+		}, func(i int, err error) bool {
+			if err != nil {
+				fmt.Fprintln(o.Env.Stderr, apicall.Explain(targets[i].WrapNotFound(err)))
 				bad = true
-				if ctx.Err() != nil {
-					break
-				}
+				return ctx.Err() == nil
 			}
+			if _, err := io.WriteString(o.Env.Stdout, texts[i].String()); err != nil {
+				writeErr = err
+			}
+			return true
+		})
+		if writeErr != nil {
+			return writeErr
 		}
 		return cli.ReportedIf(bad)
 	})
 }
 
 // editMeta applies the changes to one object and prints the result.
-func editMeta(
-	ctx context.Context, o *command.Options, c *object.Client, m *metaField, f metaFlags, changes []metaChange, t object.Ref,
-) error {
+func editMeta(ctx context.Context, out io.Writer, c *object.Client, m *metaField, f metaFlags, changes []metaChange, t object.Ref) error {
 	ref := t.Kind.Singular() + "/" + t.Name
 	var after map[string]string
 	var missing []string
@@ -224,7 +232,7 @@ func editMeta(
 		return fmt.Errorf("%s: %s %s stays %q: %s", ref, m.noun, ch.key, v, hint)
 	}
 	for _, key := range missing {
-		fmt.Fprintf(o.Env.Stdout, "%s %q not found.\n", m.noun, key)
+		fmt.Fprintf(out, "%s %q not found.\n", m.noun, key)
 	}
 	if len(changes) > 0 {
 		done := m.done
@@ -236,16 +244,16 @@ func editMeta(
 		case !set:
 			done = "un" + m.done
 		}
-		fmt.Fprintf(o.Env.Stdout, "%s %s\n", ref, done)
+		fmt.Fprintf(out, "%s %s\n", ref, done)
 	}
 	if f.list {
 		indent := ""
 		if f.many {
-			fmt.Fprintf(o.Env.Stdout, "Listing %s for %s:\n", m.plural, ref)
+			fmt.Fprintf(out, "Listing %s for %s:\n", m.plural, ref)
 			indent = " "
 		}
 		for _, key := range slices.Sorted(maps.Keys(after)) {
-			fmt.Fprintf(o.Env.Stdout, "%s%s=%s\n", indent, key, excerpt.OneLine(after[key]))
+			fmt.Fprintf(out, "%s%s=%s\n", indent, key, excerpt.OneLine(after[key]))
 		}
 	}
 	return nil

@@ -111,18 +111,23 @@ func listLive(ctx context.Context, o *command.Options, c *object.Client) (live [
 }
 
 // listRollbacks returns apply.Facts.Rollbacks. A workload that was just deleted has none.
-func listRollbacks(ctx context.Context, c *object.Client, workloads []apply.Object) (all []apply.Object, _ error) {
-	for _, x := range workloads {
-		meta := x.Value.GetMeta()
-		revisions, err := object.Revisions(ctx, c, object.Ref{Kind: x.Kind, Namespace: meta.GetNamespace(), Name: meta.GetName()})
+func listRollbacks(ctx context.Context, c *object.Client, workloads []apply.Object) (all []apply.Object, failure error) {
+	revisions := make([][]*musterv1.ControllerRevision, len(workloads))
+	object.InOrder(len(workloads), object.MaxConcurrentWrites, func(i int) (err error) {
+		meta := workloads[i].Value.GetMeta()
+		revisions[i], err = object.Revisions(ctx, c, object.Ref{Kind: workloads[i].Kind, Namespace: meta.GetNamespace(), Name: meta.GetName()})
+		return err
+	}, func(i int, err error) bool {
 		if err != nil && status.Code(err) != codes.NotFound {
-			return nil, err
+			failure = err
+			return false
 		}
-		for _, revision := range revisions {
-			all = append(all, x.RolledBack(revision))
+		for _, revision := range revisions[i] {
+			all = append(all, workloads[i].RolledBack(revision))
 		}
-	}
-	return all, nil
+		return true
+	})
+	return all, failure
 }
 
 // prune deletes the objects of the plan, and prints the results. It does not wait until pods have
