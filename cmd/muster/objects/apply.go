@@ -90,9 +90,15 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 		failed := false
 		objects := in.Objects
 		obsolete := newObsoleteFilter(ctx, c, a.dryRun != cli.NoDryRun)
+		// Only --replace waits, and so starts a watch.
+		watches := object.NewWatches(ctx, c)
+		defer watches.Close()
+		for _, x := range objects {
+			watches.Include(object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}, nil)
+		}
 		for len(objects) > 0 && ctx.Err() == nil {
 			n := batchSize(objects)
-			apply := func(i int) outcome { return applyObject(ctx, objects[i], c, a, obsolete) }
+			apply := func(i int) outcome { return applyObject(ctx, objects[i], c, a, obsolete, watches) }
 			object.InOrder(n, object.MaxConcurrentWrites, apply, func(i int, r outcome) bool {
 				r.dropWarningsAbout(in.Objects, objects[i].Namespace)
 				failed = printOutcome(o, &objects[i], a, r) || failed
@@ -207,9 +213,11 @@ const maxApplies = 10
 
 // applyObject stores the object, or performs the requested dry run. If another client writes the
 // object between the read and the write, applyObject starts again.
-func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags, obsolete obsoleteFilter) outcome {
+func applyObject(
+	ctx context.Context, x object.Manifest, c *object.Client, a applyFlags, obsolete obsoleteFilter, watches *object.Watches,
+) outcome {
 	for try := 1; ; try++ {
-		r := applyOnce(ctx, x, c, a, obsolete)
+		r := applyOnce(ctx, x, c, a, obsolete, watches)
 		lostRace := slices.Contains([]string{"REVISION_CONFLICT", "ALREADY_EXISTS", reason.NotFound}, reason.Of(r.err))
 		if !lostRace || try == maxApplies || !wake.Sleep(ctx, rand.N(time.Duration(try)*20*time.Millisecond)) {
 			return r
@@ -217,7 +225,9 @@ func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a app
 	}
 }
 
-func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a applyFlags, obsolete obsoleteFilter) outcome {
+func applyOnce(
+	ctx context.Context, x object.Manifest, c *object.Client, a applyFlags, obsolete obsoleteFilter, watches *object.Watches,
+) outcome {
 	live, err := readLive(ctx, x, c)
 	if err != nil {
 		return outcome{err: err}
@@ -226,12 +236,14 @@ func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a apply
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
-	r := obsolete.run(ctx, x, live, func() outcome { return writeOrDryRun(ctx, x, live, c, a) })
+	r := obsolete.run(ctx, x, live, func() outcome { return writeOrDryRun(ctx, x, live, c, a, watches) })
 	r.warnings = append(warnings, r.warnings...)
 	return r
 }
 
-func writeOrDryRun(ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, a applyFlags) (r outcome) {
+func writeOrDryRun(
+	ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, a applyFlags, watches *object.Watches,
+) (r outcome) {
 	switch {
 	case a.dryRun == cli.ClientDryRun && live == nil:
 		r = clientDryRunCreate(x)
@@ -244,7 +256,7 @@ func writeOrDryRun(ctx context.Context, x object.Manifest, live kind.Message, c 
 			r.node, r.err = place(ctx, x, c)
 		}
 	default:
-		r = writeObject(ctx, x, live, c, a.replace)
+		r = writeObject(ctx, x, live, c, a.replace, watches)
 	}
 	return r
 }
@@ -280,7 +292,9 @@ func readLive(ctx context.Context, x object.Manifest, c *object.Client) (kind.Me
 	return live.Object, nil
 }
 
-func writeObject(ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, replace bool) outcome {
+func writeObject(
+	ctx context.Context, x object.Manifest, live kind.Message, c *object.Client, replace bool, watches *object.Watches,
+) outcome {
 	r, _ := updateObject(ctx, x, live, c, false)
 	if !replace || !isImmutableError(r.err) {
 		return r
@@ -288,12 +302,11 @@ func writeObject(ctx context.Context, x object.Manifest, live kind.Message, c *o
 	if err := checkReplaceable(x.Kind, live); err != nil {
 		return outcome{err: err}
 	}
-	t := object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
-	uid, err := deleteOne(ctx, nil, c, deleteFlags{}, t)
-	if err != nil && status.Code(err) != codes.NotFound {
-		return outcome{err: err}
+	deleted := deleteOne(ctx, c, deleteFlags{}, object.Ref{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name})
+	if deleted.err != nil && status.Code(deleted.err) != codes.NotFound {
+		return outcome{err: deleted.err}
 	}
-	if err := waitForDeletion(ctx, c, t, uid); err != nil {
+	if err := watches.UntilGone(x.Kind, deleted.meta); err != nil {
 		return outcome{err: fmt.Errorf("it is being deleted and was not recreated (%s): apply it again once it is gone", apicall.Explain(err))}
 	}
 	r, _ = sendUpdate(ctx, x.Kind, c, createRequest(x, live.GetMeta()))

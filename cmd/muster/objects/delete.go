@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
@@ -30,6 +29,14 @@ type deleteFlags struct {
 	secondCopy                           bool
 	grace                                int64
 	graceSet                             bool
+}
+
+// gracePeriod returns the grace period that the user has chosen, or nil.
+func (d deleteFlags) gracePeriod() *durationpb.Duration {
+	if !d.graceSet {
+		return nil
+	}
+	return durationpb.New(time.Duration(d.grace) * time.Second)
 }
 
 func deleteCommand(o *command.Options) *cobra.Command {
@@ -122,43 +129,62 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 	})
 }
 
-// maxConcurrentDeletes limits the delete requests in flight.
-const maxConcurrentDeletes = 16
+// deletion is the result of the request to delete an object.
+type deletion struct {
+	// meta is the object's metadata in the response, or nil.
+	meta *musterv1.ObjectMeta
+	// pods are the pods of a workload, if they need the grace period from the flags.
+	pods []*musterv1.Pod
+	// note is a message for the user, or empty.
+	note string
+	err  error
+}
 
 // deleteAll requests all deletions first and then waits for them, so that their grace periods
 // overlap.
 func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, targets []object.Ref) error {
-	failed := false
-	type deletion struct {
-		object.Ref
-		uid string
-		err error
-	}
-	var waiting []deletion
-	object.InOrder(len(targets), maxConcurrentDeletes, func(i int) deletion {
-		uid, err := deleteOne(ctx, o, c, d, targets[i])
-		return deletion{targets[i], uid, err}
+	var deletions []deletion
+	object.InOrder(len(targets), object.MaxConcurrentWrites, func(i int) deletion {
+		return deleteOne(ctx, c, d, targets[i])
 	}, func(_ int, r deletion) bool {
-		if r.err == nil {
-			waiting = append(waiting, r)
-		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
-			fmt.Fprintln(o.Env.Stderr, explainFailedDeletion(ctx, c, r.Ref, r.err))
-			failed = true
+		if r.note != "" {
+			fmt.Fprintln(o.Env.Stderr, r.note)
 		}
+		deletions = append(deletions, r)
 		return true
 	})
-	for _, w := range waiting {
-		// A coordinator or a receiver is already removed when the call returns.
-		if d.wait && w.Kind != kind.Coordinator && w.Kind != kind.Receiver {
-			if err := waitForDeletion(ctx, c, w.Ref, w.uid); err != nil {
-				if errors.Is(err, context.DeadlineExceeded) {
-					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
-						w.Kind.Singular(), w.Name, o.Timeout, w.Kind.Singular(), w.Name)
-				}
+	deletePodsOf(ctx, c, d.gracePeriod(), deletions)
+
+	watches := object.NewWatches(ctx, c)
+	defer watches.Close()
+	failed := false
+	for i, r := range deletions {
+		if r.err == nil {
+			// The coordinator refuses updates of an object that is being deleted, so its labels
+			// stay.
+			watches.Include(targets[i], r.meta.GetLabels())
+		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
+			fmt.Fprintln(o.Env.Stderr, explainFailedDeletion(ctx, c, targets[i], r.err))
+			failed = true
+		}
+	}
+	for i, t := range targets {
+		if deletions[i].err != nil {
+			continue
+		}
+		if d.wait {
+			err := watches.UntilGone(t.Kind, deletions[i].meta)
+			if errors.Is(err, context.DeadlineExceeded) {
+				return fmt.Errorf(`%s is still being deleted after --timeout %v: "muster describe %s %s" shows what it waits for`,
+					t, o.Timeout, t.Kind.Singular(), t.Name)
+			}
+			if err != nil {
 				return err
 			}
 		}
-		fmt.Fprintf(o.Env.Stdout, "%s/%s deleted\n", w.Kind.Singular(), w.Name)
+		if _, err := fmt.Fprintln(o.Env.Stdout, t, "deleted"); err != nil {
+			return err
+		}
 	}
 	return cli.ReportedIf(failed)
 }
@@ -175,72 +201,62 @@ func explainFailedDeletion(ctx context.Context, c *object.Client, t object.Ref, 
 	return apicall.Explain(t.WrapNotFound(failure))
 }
 
-func deleteOne(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, t object.Ref) (uid string, err error) {
-	var grace *durationpb.Duration
-	if d.graceSet {
-		grace = durationpb.New(time.Duration(d.grace) * time.Second)
-	}
+func deleteOne(ctx context.Context, c *object.Client, d deleteFlags, t object.Ref) deletion {
+	var note string
 	switch t.Kind {
 	case kind.Pod:
 		if d.secondCopy {
-			fmt.Fprintf(o.Env.Stderr,
-				"--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n",
+			note = fmt.Sprintf("--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data",
 				t.Namespace, t.Name)
 		}
 		r, err := c.Pods.DeletePod(ctx,
-			&musterv1.DeletePodRequest{Namespace: t.Namespace, Name: t.Name, Grace: grace, AllowSecondCopy: d.secondCopy})
-		return r.GetPod().GetMeta().GetUid(), err
+			&musterv1.DeletePodRequest{Namespace: t.Namespace, Name: t.Name, Grace: d.gracePeriod(), AllowSecondCopy: d.secondCopy})
+		return deletion{meta: r.GetPod().GetMeta(), note: note, err: err}
 	case kind.Node:
 		r, err := c.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.Name, Force: d.force})
 		if id := r.GetTokenId(); id != "" {
-			fmt.Fprintf(o.Env.Stderr, "node/%s is ephemeral. %s\n", t.Name, scalein.ReturnNote(id))
+			note = fmt.Sprintf("node/%s is ephemeral. %s", t.Name, scalein.ReturnNote(id))
 		}
-		return "", err
+		return deletion{note: note, err: err}
 	case kind.Receiver:
 		_, err := c.Alerts.DeleteReceiver(ctx, &musterv1.DeleteReceiverRequest{Name: t.Name})
-		return "", err
+		return deletion{err: err}
 	case kind.Coordinator:
 		_, err := c.Coordinators.DeleteCoordinator(ctx, &musterv1.DeleteCoordinatorRequest{Name: t.Name, Force: d.force})
-		return "", err
+		return deletion{err: err}
 	}
 	r, err := t.Kind.Call(ctx, c, kind.Delete, kind.Request{Namespace: t.Namespace, Name: t.Name})
 	if err != nil {
-		return "", err
+		return deletion{err: err}
 	}
-	uid = r.Object.GetMeta().GetUid()
-	if !t.Kind.IsWorkload() || grace == nil {
-		return uid, nil
+	result := deletion{meta: r.Object.GetMeta()}
+	if t.Kind.IsWorkload() && d.graceSet {
+		result.pods, result.err = object.WorkloadPods(ctx, c, r.Object)
 	}
-	pods, err := object.WorkloadPods(ctx, c, r.Object)
-	if err != nil {
-		return uid, err
-	}
-	for _, p := range pods {
-		_, err := c.Pods.DeletePod(ctx,
-			&musterv1.DeletePodRequest{Namespace: t.Namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
-		if err != nil && status.Code(err) != codes.NotFound {
-			return uid, err
-		}
-	}
-	return uid, nil
+	return result
 }
 
-// waitForDeletion blocks until the object no longer exists. If uid is set, it also returns when an
-// object with another UID has taken the name.
-func waitForDeletion(ctx context.Context, c *object.Client, t object.Ref, uid string) error {
-	q := object.Query{Request: kind.Request{Namespace: t.Namespace, Name: t.Name}}
-	if !t.Kind.Namespaced {
-		q.Namespace = ""
+// deletePodsOf deletes the pods of deleted workloads with the given grace period. The first error
+// for a workload's pods becomes the error of its deletion.
+func deletePodsOf(ctx context.Context, c *object.Client, grace *durationpb.Duration, deletions []deletion) {
+	type ownedPod struct {
+		meta  *musterv1.ObjectMeta
+		owner *deletion
 	}
-	exists := false
-	return object.Follow(ctx, c, t.Kind, q, func(ch object.Change) (bool, error) {
-		if ch.Type == api.Synced {
-			return !exists, nil
+	var pods []ownedPod
+	for i := range deletions {
+		for _, p := range deletions[i].pods {
+			pods = append(pods, ownedPod{p.GetMeta(), &deletions[i]})
 		}
-		if uid != "" && ch.Item.UID != uid {
-			return true, nil // the object has already been recreated
+	}
+	object.InOrder(len(pods), object.MaxConcurrentWrites, func(i int) error {
+		m := pods[i].meta
+		_, err := c.Pods.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Grace: grace})
+		return err
+	}, func(i int, err error) bool {
+		if owner := pods[i].owner; owner.err == nil && status.Code(err) != codes.NotFound {
+			owner.err = err
 		}
-		exists = ch.Type != api.Deleted
-		return !exists, nil
+		return true
 	})
 }

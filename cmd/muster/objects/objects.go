@@ -17,7 +17,8 @@
 // ownerReferences would be lost without a warning.
 //
 // apply writes objects of the same kind in parallel, because the store commits parallel writes with
-// a single disk sync.
+// a single disk sync. So do delete, label and pause. Commands that stop at the first error, such as
+// scale, write in turn. A command that waits has one watch for each kind (see object.Watches).
 package objects
 
 import (

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
-	api "github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/cli/output"
@@ -23,28 +22,37 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// rolloutVerb returns a subcommand of "muster rollout" that calls run with the named workloads.
+func rolloutVerb(o *command.Options, use, short string, run func(context.Context, *object.Client, []object.Ref) error) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: use + " TYPE/NAME", Short: short,
+		Example: "  muster rollout " + use + " deployment/site",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			names, err := workloadNames("rollout "+use, args, (*kind.Kind).HasRollouts, "deployment/NAME, statefulset/NAME or daemonset/NAME")
+			if err != nil {
+				return err
+			}
+			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
+				return run(ctx, c, output.Map(names, func(n object.Name) object.Ref { return o.Ref(n.Kind, n.Name) }))
+			})
+		},
+	}
+	o.ObjectFlags(cmd, command.CompleteObjects(o))
+	return cmd
+}
+
 // RolloutCommand returns "muster rollout".
 func RolloutCommand(o *command.Options) *cobra.Command {
+	// verb returns a subcommand that handles the workloads in turn, and stops at the first error.
 	verb := func(use, short string, run func(ctx context.Context, c *object.Client, t object.Ref) error) *cobra.Command {
-		cmd := &cobra.Command{
-			Use: use + " TYPE/NAME", Short: short,
-			Example: "  muster rollout " + use + " deployment/site",
-			RunE: func(cmd *cobra.Command, args []string) error {
-				names, err := workloadNames("rollout "+use, args, (*kind.Kind).HasRollouts, "deployment/NAME, statefulset/NAME or daemonset/NAME")
-				if err != nil {
+		return rolloutVerb(o, use, short, func(ctx context.Context, c *object.Client, targets []object.Ref) error {
+			for _, t := range targets {
+				if err := run(ctx, c, t); err != nil {
 					return err
 				}
-				for _, w := range names {
-					t := o.Ref(w.Kind, w.Name)
-					if err := o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return run(ctx, c, t) }); err != nil {
-						return err
-					}
-				}
-				return nil
-			},
-		}
-		o.ObjectFlags(cmd, command.CompleteObjects(o))
-		return cmd
+			}
+			return nil
+		})
 	}
 	// simple returns a subcommand that modifies one workload and prints a confirmation.
 	simple := func(use, short, done string, change func(object.Ref, kind.Message) error) *cobra.Command {
@@ -64,9 +72,9 @@ func RolloutCommand(o *command.Options) *cobra.Command {
 	pinned := int64(0)
 	shown := int64(0)
 	to := int64(0)
-	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline",
-		func(ctx context.Context, c *object.Client, t object.Ref) error {
-			return rolloutStatus(ctx, o, c, t, watch, pinned)
+	status := rolloutVerb(o, "status", "Wait for a rollout to finish; fail if it exceeds its deadline",
+		func(ctx context.Context, c *object.Client, targets []object.Ref) error {
+			return rolloutStatuses(ctx, o, c, targets, watch, pinned)
 		})
 	status.Flags().BoolVarP(&watch, "watch", "w", true, "wait until the rollout finishes; if false, print the current status")
 	status.Flags().Int64Var(&pinned, "revision", 0, "fail if another revision is rolling out; 0 follows the latest revision")
@@ -214,22 +222,33 @@ func deploymentProgress(d *musterv1.Deployment) (text string, done bool, err err
 	return fmt.Sprintf("deployment %q successfully rolled out", name), true, nil
 }
 
+// rolloutStatuses calls rolloutStatus for each workload in turn, and stops at the first error.
+func rolloutStatuses(ctx context.Context, o *command.Options, c *object.Client, targets []object.Ref, watch bool, pinned int64) error {
+	watches := object.NewWatches(ctx, c)
+	defer watches.Close()
+	for _, t := range targets {
+		watches.Include(t, nil)
+	}
+	for _, t := range targets {
+		if err := rolloutStatus(o, watches, t, watch, pinned); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // rolloutStatus prints the status of a rollout. If watch is true, it prints each change until the
 // rollout finishes.
-func rolloutStatus(ctx context.Context, o *command.Options, c *object.Client, t object.Ref, watch bool, pinned int64) error {
+func rolloutStatus(o *command.Options, watches *object.Watches, t object.Ref, watch bool, pinned int64) error {
 	printed := ""
-	q := object.Query{Request: kind.Request{Namespace: t.Namespace, Name: t.Name}}
-	err := object.Follow(ctx, c, t.Kind, q, func(ch object.Change) (bool, error) {
-		switch ch.Type {
-		case api.Deleted:
+	err := watches.Until(t, func(m kind.Message) (bool, error) {
+		switch {
+		case m == nil && printed == "":
+			return false, &object.NotFoundError{Kind: t.Kind, Namespace: t.Namespace, Name: t.Name}
+		case m == nil:
 			return false, fmt.Errorf("%s was deleted during the rollout", t)
-		case api.Synced:
-			if printed == "" {
-				return false, &object.NotFoundError{Kind: t.Kind, Namespace: t.Namespace, Name: t.Name}
-			}
-			return false, nil
 		}
-		text, done, err := rolloutProgress(ch.Item.Object, pinned)
+		text, done, err := rolloutProgress(m, pinned)
 		if err != nil {
 			return false, err
 		}
