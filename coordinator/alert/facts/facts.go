@@ -275,7 +275,7 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	o := &c.objects
 	if time.Since(c.collected) >= time.Duration(len(o.suspects))*pausePerPod {
 		c.collected = time.Now()
-		o.collect(c.deps.Cache.View(), e, maps.Keys(c.failures))
+		o.collect(c.deps.Cache.View(), e.Now, c.rules.Alerts(e), maps.Keys(c.failures))
 		maps.DeleteFunc(c.failures, func(_ *spec.Job, seen time.Time) bool { return time.Since(seen) > keepTime })
 	}
 	facts := rules.ClusterFacts{

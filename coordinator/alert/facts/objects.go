@@ -50,7 +50,7 @@ type objects struct {
 	daemons   daemonIndex
 }
 
-func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.Seq[*spec.Job]) {
+func (o *objects) collect(view *store.View, now time.Time, firing map[rules.Key]*rules.Alert, failures iter.Seq[*spec.Job]) {
 	for _, family := range fleet.PodFamilies {
 		for key := range view.Since(o.view, family) {
 			o.suspects[key.ObjectName()] = true
@@ -76,7 +76,7 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 			continue
 		}
 		o.daemons.addPod(view, &pod)
-		if o.addPod(&pod, e.Now) {
+		if o.addPod(&pod, now) {
 			unwell[name] = true
 		}
 	}
@@ -98,7 +98,7 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	}
 	// The alert about a failed run of a CronJob keeps firing after the Job is deleted, until a
 	// later run succeeds.
-	for key, alert := range e.Firing {
+	for key, alert := range firing {
 		if key.Name == rules.JobFailed && alert.Labels["kind"] == spec.KindCronJob && o.resolution(key, alert) == "" {
 			o.workload(spec.KindCronJob, o.lookup(spec.KindCronJob, workloadName(alert))).Failure = &spec.Condition{}
 		}

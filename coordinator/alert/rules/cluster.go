@@ -140,6 +140,7 @@ func NewCluster(waits []Wait) *Cluster {
 func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	c.Evaluation = e
 	c.facts = facts
+	firing := c.Alerts(e)
 	if c.evaluated.IsZero() {
 		c.inheritNamedCoordinators()
 	}
@@ -149,10 +150,7 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	}
 	c.step = min(e.Now.Sub(c.evaluated), e.Now.Sub(e.TermStart), maxStep)
 	c.evaluated = e.Now
-	for key, alert := range e.Firing {
-		if !slices.Contains(clusterAlerts, key.Name) && !comesFromList(key) {
-			continue
-		}
+	for key, alert := range firing {
 		if resolution := facts.Resolution(key, alert); resolution != "" {
 			e.End(key, resolution, e.Now)
 			delete(c.waits, key)
@@ -180,6 +178,24 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	c.judgeAbsences()
 	c.countRecoveries()
 	e.Drained = c.drainedNodes()
+}
+
+// Alerts returns the firing alerts of these rules.
+func (c *Cluster) Alerts(e *Evaluation) map[Key]*Alert {
+	// There may be 100,000 alerts about targets. After the first evaluation, the waits avoid a scan
+	// of them.
+	keys := maps.Keys(c.waits)
+	if c.evaluated.IsZero() {
+		keys = maps.Keys(e.Firing)
+	}
+	alerts := map[Key]*Alert{}
+	for key := range keys {
+		isOwn := slices.Contains(clusterAlerts, key.Name) || comesFromList(key)
+		if alert := e.Firing[key]; isOwn && alert != nil {
+			alerts[key] = alert
+		}
+	}
+	return alerts
 }
 
 // inheritNamedCoordinators sets Wait.NamedBy from the alerts of the previous leader. That leader
