@@ -279,8 +279,9 @@ func (t *term) buildChecks() {
 
 // buildAlerter builds the rules for alerts, and their delivery.
 func (t *term) buildAlerter() {
+	checkRules := rules.NewChecks()
 	checkRule := func(e *rules.Evaluation) {
-		t.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+		t.checks.Do(func(table *verdict.Table, _ time.Time) { checkRules.Evaluate(e, table) })
 	}
 	t.facts = facts.New(facts.Deps{
 		Off: !t.settings.Alerts.ClusterAlerts, PlannedStart: t.plannedStart, Clock: t.clock, Store: t.store, Cache: t.cache, Log: t.log,

@@ -30,6 +30,7 @@ type lossyWorld struct {
 	rules.Evaluation
 	check  check.Check
 	table  *verdict.Table
+	rules  *rules.Checks
 	nodes  []*lossyNode
 	random *rand.Rand
 	// alerts has the name and the reason of each alert that has begun.
@@ -51,7 +52,7 @@ func newLossyWorld(seed uint64, probe check.Probe) *lossyWorld {
 }
 
 func newLossyWorldOf(seed uint64, probe check.Probe, nodes ...string) *lossyWorld {
-	w := &lossyWorld{table: verdict.New(), random: rand.New(rand.NewPCG(seed, 0))}
+	w := &lossyWorld{table: verdict.New(), rules: rules.NewChecks(), random: rand.New(rand.NewPCG(seed, 0))}
 	w.Now = lossyStart
 	w.Firing, w.Changed = map[rules.Key]*rules.Alert{}, map[rules.Key]*rules.Alert{}
 	w.check.Name = "shop"
@@ -84,7 +85,7 @@ func (w *lossyWorld) run(duration time.Duration, shares ...float64) {
 			w.Now = node.next
 			w.probe(node, shares[slices.Index(w.nodes, node)%len(shares)])
 		}
-		rules.Checks(&w.Evaluation, w.table)
+		w.rules.Evaluate(&w.Evaluation, w.table)
 		w.obeyTriggers()
 		for key, alert := range w.Changed {
 			if alert.Firing() {

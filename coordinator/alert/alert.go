@@ -102,6 +102,9 @@ type Alerter struct {
 	silences *silences
 	// unsettled is true if the silences have changed since the last call of settleSilencesLocked.
 	unsettled bool
+	// affected has the next result of rules.Silences.TakeAffected. It is nil while the rules
+	// get no silences.
+	affected map[rules.Key]bool
 	// counts caches the results of Silenced. It is nil after a change.
 	counts map[string]int
 }

@@ -21,6 +21,7 @@ import (
 type fleet struct {
 	*fixture
 	table *verdict.Table
+	rules *rules.Checks
 	check *check.Check
 	nodes []*simulatedNode
 }
@@ -35,7 +36,7 @@ type simulatedNode struct {
 }
 
 func startFleet(f *fixture, count int, period time.Duration) *fleet {
-	w := &fleet{fixture: f, table: verdict.New(), check: &check.Check{}}
+	w := &fleet{fixture: f, table: verdict.New(), rules: rules.NewChecks(), check: &check.Check{}}
 	w.check.Meta = spec.Meta{Name: "disk", Labels: map[string]string{"node": "own"}}
 	w.check.Spec = check.Spec{Targets: []string{"http://localhost/"}, Probe: check.Probe{Period: period}, From: check.From{EachNode: true}}
 	check.Default(w.check)
@@ -78,7 +79,7 @@ func (w *fleet) step(e *rules.Evaluation, cluster *rules.Cluster) {
 	}
 	w.table.Tick(e.Now)
 	cluster.Evaluate(e, facts)
-	rules.Checks(e, w.table)
+	w.rules.Evaluate(e, w.table)
 }
 
 func (n *simulatedNode) attempt(w *fleet, now time.Time) {

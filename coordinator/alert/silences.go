@@ -207,9 +207,17 @@ func (a *Alerter) followSilencesLocked() {
 	a.unsettled = true
 	a.counts = nil
 	for _, r := range a.records {
+		a.noteAffectedLocked(r)
 		if m := a.matchLocked(r); !r.losesSilence(m) {
 			a.applyLocked(r, m)
 		}
+	}
+}
+
+// noteAffectedLocked tells the rules that the silences or the deliveries of an alert have changed.
+func (a *Alerter) noteAffectedLocked(r *record) {
+	if a.affected != nil {
+		a.affected[r.Key] = true
 	}
 }
 
@@ -247,7 +255,11 @@ func (a *Alerter) silencesForRules() rules.Silences {
 	defer a.mu.Unlock()
 	a.followSilencesLocked()
 	if a.silences == nil && len(a.cfg.Alertmanagers) == 0 {
+		a.affected = nil
 		return nil
+	}
+	if a.affected == nil {
+		a.affected = map[rules.Key]bool{}
 	}
 	return &ruleSilences{a, a.silences, map[*rules.Alert]*match{}}
 }
@@ -263,6 +275,16 @@ func (s *ruleSilences) Matching(labels map[string]string) (names []string) {
 		}
 	}
 	return names
+}
+
+// TakeAffected implements rules.Silences.
+func (s *ruleSilences) TakeAffected() map[rules.Key]bool {
+	a := s.alerter
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	taken := a.affected
+	a.affected = map[rules.Key]bool{}
+	return taken
 }
 
 // Withholds implements rules.Silences.

@@ -19,12 +19,13 @@ import (
 type shops struct {
 	*fixture
 	table    *verdict.Table
+	rules    *rules.Checks
 	outcomes map[string]spec.Outcome
 }
 
 // startShops begins with the passing checks apple, berry and cherry.
 func startShops(f *fixture) *shops {
-	s := &shops{fixture: f, table: verdict.New(), outcomes: map[string]spec.Outcome{}}
+	s := &shops{fixture: f, table: verdict.New(), rules: rules.NewChecks(), outcomes: map[string]spec.Outcome{}}
 	s.table.SetNode(voters.Node{
 		Name: "n1", Version: check.Version, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true,
 	}, time.Now())
@@ -70,7 +71,7 @@ func (s *shops) step(e *rules.Evaluation) {
 		s.table.Observe("n1", check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteOf(outcome), Since: e.Now, Attempt: attempt}, e.Now)
 	}
 	s.table.Tick(e.Now)
-	rules.Checks(e, s.table)
+	s.rules.Evaluate(e, s.table)
 }
 
 const fewMinutes = 4 * time.Minute

@@ -88,8 +88,11 @@ func TestACheckWithoutNodesIsQuietOnlyIfItsGroupHasScaledToZero(t *testing.T) {
 			expect := func(when string, quiet bool) {
 				t.Helper()
 				f.sleep(3 * time.Second)
-				var unwell []*verdict.Facts
-				f.Do(func(table *verdict.Table, _ time.Time) { unwell = slices.Collect(table.Unwell()) })
+				var unwell []verdict.TargetID
+				f.Do(func(table *verdict.Table, _ time.Time) {
+					isWell := func(id verdict.TargetID) bool { return !table.IsUnwell(id) }
+					unwell = slices.DeleteFunc(ordered.Values(table.IDs(ordered.Range{})), isWell)
+				})
 				if exported := ordered.Values(f.exportedTargets()); (len(unwell) == 0) != quiet || len(exported) != len(unwell) {
 					t.Errorf("ephemeral %t, %s: %d targets are unwell, and %d have metrics", ephemeral, when, len(unwell), len(exported))
 				}

@@ -192,7 +192,10 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 			if _, err := receivers.Receivers(); err != nil {
 				t.Fatal(err)
 			}
-			rule := func(e *rules.Evaluation) { f.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) }) }
+			checkRules := rules.NewChecks()
+			rule := func(e *rules.Evaluation) {
+				f.Do(func(table *verdict.Table, _ time.Time) { checkRules.Evaluate(e, table) })
+			}
 			deps := alert.Deps{Rules: []func(*rules.Evaluation){rule}, Flush: f.Flush, Store: f.store, Cache: f.cache, Log: f.deps.Log}
 			deps.Delivered = func(alerts map[rules.Key]*rules.Alert) {
 				f.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })

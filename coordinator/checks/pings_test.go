@@ -37,6 +37,7 @@ var jobID = verdict.TargetID{Check: shop, URL: "push://job"}
 // midnight in UTC.
 type jobFixture struct {
 	*fixture
+	checkRules *rules.Checks
 	evaluation rules.Evaluation
 	// sent has texts such as "CheckDown" and "CheckDown ended".
 	sent []string
@@ -52,7 +53,7 @@ func pushing(period, grace time.Duration, schedule string) func(*check.Check) {
 func testJob(t *testing.T, settings func(*check.Check), test func(*testing.T, *jobFixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := &jobFixture{fixture: start(t)}
+		f := &jobFixture{fixture: start(t), checkRules: rules.NewChecks()}
 		f.evaluation = rules.Evaluation{Firing: map[rules.Key]*rules.Alert{}, Route: func([]string) []string { return nil }}
 		f.setToken(jobToken)
 		f.put(shopKey, newCheck(settings))
@@ -82,7 +83,7 @@ func (f *jobFixture) wait(d time.Duration) {
 	for e := &f.evaluation; d > 0; d -= time.Second {
 		f.sleep(time.Second)
 		e.Now, e.Changed = time.Now(), map[rules.Key]*rules.Alert{}
-		f.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+		f.Do(func(table *verdict.Table, _ time.Time) { f.checkRules.Evaluate(e, table) })
 		for key, alert := range e.Changed {
 			f.sent = append(f.sent, key.Name+map[bool]string{false: " ended"}[alert.Firing()])
 		}

@@ -64,8 +64,9 @@ func testRuns(t *testing.T, settings func(*check.Check), test func(*testing.T, *
 
 func (f *runFixture) startAlerter() {
 	checks := f.Checks
+	checkRules := rules.NewChecks()
 	rule := func(e *rules.Evaluation) {
-		checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+		checks.Do(func(table *verdict.Table, _ time.Time) { checkRules.Evaluate(e, table) })
 	}
 	alerter := alert.New(
 		alert.Config{Webhooks: []string{"http://hook/"}, Chats: []string{"generic+http://chat/"}, RepeatInterval: 20 * time.Minute},

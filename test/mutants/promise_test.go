@@ -4,12 +4,12 @@ package mutants
 // too much.
 var promiseMutants = []mutant{
 	// Each recovery of a flapping target restarts the wait.
-	{"promise", "coordinator/alert/rules/badtime.go", `return badTime{target.Spells(bad, horizon, until), window}`,
-		`spells := target.Spells(bad, horizon, until); return badTime{spells[:min(1, len(spells))], window}`},
+	{"promise", "coordinator/alert/rules/badtime.go", `return badTime{target.Spells(bad, horizon, until), window, horizon}`,
+		`spells := target.Spells(bad, horizon, until); return badTime{spells[:min(1, len(spells))], window, horizon}`},
 	// Each recovery of a flapping target ends its alert.
 	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if good < 0 &&`},
 	// Short spells never add up.
-	{"promise", "coordinator/alert/rules/badtime.go", `return bad > limit`, `return bad > 1000*limit`},
+	{"promise", "coordinator/alert/rules/badtime.go", `limit + time.Nanosecond - bad`, `1000*limit - bad`},
 	// Each new leader starts the waits of the verdicts again.
 	{"promise", "coordinator/checks/verdict/target.go", `target.resumeWaits(now)`, ``},
 	// A maintenance window clears the bad time.
@@ -32,7 +32,7 @@ var promiseMutants = []mutant{
 		`case target.count((*voteState).fails) >= target.quorum() || target.has((*voteState).passes):`},
 	// One Unknown target hides all later ones.
 	{"promise", "coordinator/alert/rules/checks.go", `if decided == begins {`,
-		`for other := range c.table.Unwell() { if rule == unknownRule && c.names(other, ChecksUnknown) { decided = covered } }
+		`for other := range c.index.namings { if rule == unknownRule && c.index.names(other, rule) { decided = covered } }
 		if decided == begins {`},
 	// A dependency without an alert silences its dependents.
 	{"promise", "coordinator/alert/rules/target.go", `c.rootCauseIsDown(target) &&`,
@@ -48,7 +48,15 @@ var promiseMutants = []mutant{
 	// A silence also stops the end of a sent alert.
 	{"promise", "coordinator/alert/delivery/silence.go", `return !n.Begun && !n.InDoubt`, `return true`},
 	// A dependency covers its dependents although a silence has withheld its alert.
-	{"promise", "coordinator/alert/rules/checks.go", `c.Silences != nil && c.Silences.Withholds(key, alert, id)`, `false`},
+	{"promise", "coordinator/alert/rules/index.go", `silences != nil && silences.Withholds(key, alert, id)`, `false`},
+	// The rules miss the end of a recovery's wait.
+	{"promise", "coordinator/alert/rules/target.go", `c.waitFor(target.ID, min(-overdue, past.untilSpellExpires()))`, ``},
+	// The rules miss that a node is lost, or that its drain has ended.
+	{"promise", "coordinator/alert/rules/agenda.go", `c.followSharedInputs()`, ``},
+	// The table misses the end of a pause.
+	{"promise", "coordinator/checks/verdict/schedule.go", `now, t.check.pausedUntil, `, `now, `},
+	// The table misses a change of a dependency.
+	{"promise", "coordinator/checks/verdict/scope.go", `t.wake(c.targets...)`, ``},
 	// The times of a clock that was ahead stay in the record.
 	{"promise", "coordinator/checks/verdict/evaluate.go", `target.past.Rewind(t.calendar, now)`, ``},
 }

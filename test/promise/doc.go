@@ -8,7 +8,8 @@
 // muster's internal state. judge_silence_test.go has the rules 1 and 3, judge_noise_test.go has
 // rule 2, and judge_jobs_test.go applies the rules to push checks. judge_report_test.go compares
 // the world with the monthly reports. silences_test.go draws, makes and judges silences and
-// acknowledgements.
+// acknowledgements. reference_test.go compares verdicts and alerts with an evaluation of
+// everything.
 //
 // A failed history prints the broken rules, each with a subject and a time. Its faults and the
 // webhooks' messages follow, in order.

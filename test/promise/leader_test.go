@@ -47,8 +47,9 @@ func (c *cluster) startLeader() {
 		Webhooks: []string{base + "/default", "team=" + base + "/team"}, Chats: []string{"generic+" + base + "/chat"},
 		Heartbeats: []string{base + "/heartbeat"}, ClusterAlerts: true,
 	}
+	checkRules := rules.NewChecks()
 	checkRule := func(e *rules.Evaluation) {
-		l.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
+		l.checks.Do(func(table *verdict.Table, now time.Time) { c.evaluateAndCompare(checkRules, e, table, now) })
 	}
 	l.facts = facts.New(facts.Deps{
 		Store: l.store, Cache: c.cache, Clock: l.clock, ReportGaps: l.checks.ReportGaps, Log: quiet,

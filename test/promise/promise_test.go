@@ -43,7 +43,9 @@ func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	for seed := range histories {
 		workers.Go(func() error {
 			t.Run(fmt.Sprint(seed), func(t *testing.T) {
-				j := runAndJudge(t, drawWorld(seed))
+				w := drawWorld(seed)
+				w.compared = seed%compareEvery == 0
+				j := runAndJudge(t, w)
 				mu.Lock()
 				defer mu.Unlock()
 				for rule, count := range j.demands {

@@ -256,6 +256,8 @@ type world struct {
 	jobs    []target
 	faults  []fault
 	length  time.Duration
+	// compared means that each second is compared with an evaluation of everything.
+	compared bool
 	// start is when the history has begun to run.
 	start time.Time
 	// takings has the results of the acknowledgements, after the history has run.

@@ -24,6 +24,8 @@ func (s oneSilence) Withholds(_ rules.Key, alert *rules.Alert, _ verdict.TargetI
 	return s.Matches(alert.Labels)
 }
 
+func (oneSilence) TakeAffected() map[rules.Key]bool { return nil }
+
 func (f *fixture) silence(matchers ...silence.Matcher) {
 	filter, err := silence.Compile(matchers)
 	if err != nil {

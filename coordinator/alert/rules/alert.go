@@ -6,6 +6,7 @@
 //
 // checks.go and target.go have the rules about targets, badtime.go the measure that they use, and
 // run.go the rule for the runs of jobs. cover.go decides which receivers need no such alert.
+// agenda.go selects the targets that an evaluation visits, and index.go finds their alerts.
 // cluster.go, absence.go, network.go and terms.go have the rules about machines, and drain.go their
 // planned work. workload.go and pods.go have the rules about pods. wait.go has the waits of the
 // rules about machines and pods. silence.go has what silences change. problems.go has the rule

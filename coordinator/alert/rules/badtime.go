@@ -26,6 +26,8 @@ type badTime struct {
 	spells []uptime.Spell
 	// window is the watched time in which the spells add up.
 	window time.Duration
+	// horizon is the watched time after which a spell may be left out.
+	horizon time.Duration
 }
 
 // measure returns a target's bad time up to the given time. The function bad says which states
@@ -35,43 +37,45 @@ func measure(target *verdict.Facts, bad func(check.Transition) bool, until time.
 	// The end of an alert looks at the time before the recovery, so the spells must reach back
 	// further than one window.
 	horizon := max(2*window, uptime.FlapSpells*chanceBreakPeriods*target.Check.Spec.Probe.Period)
-	return badTime{target.Spells(bad, horizon, until), window}
+	return badTime{target.Spells(bad, horizon, until), window, horizon}
 }
 
-// due reports whether a target that is bad now needs an alert. The parameter extra delays the
-// result.
-func (b badTime) due(wait, extra time.Duration) bool {
-	return b.mostlyBad(wait+extra) || b.oftenBad(extra)
+// untilSpellExpires returns for how long measure will at least return all of these spells.
+func (b badTime) untilSpellExpires() time.Duration {
+	if len(b.spells) == 0 {
+		return b.horizon
+	}
+	return b.horizon - b.spells[len(b.spells)-1].End
 }
 
-// mostlyBad reports whether the target has been bad for at least half of some recent time span. The
-// span must end now, and begin at a moment when the target was bad. Its length must be at least the
-// parameter wait, and at most twice that.
-func (b badTime) mostlyBad(wait time.Duration) bool {
+// untilMostlyBad returns how long the target must at least stay bad, until it has been bad for half
+// of some recent time span. The result is not positive if that is so now. The span must end now,
+// and begin at a moment when the target was bad. Its length must be at least the parameter wait,
+// and at most twice that.
+func (b badTime) untilMostlyBad(wait time.Duration) time.Duration {
+	left := b.window
 	var bad time.Duration
 	for _, spell := range b.spells {
 		span := min(spell.Start, 2*wait)
 		bad += max(0, span-spell.End)
-		if span >= wait && bad >= span/2 {
-			return true
-		}
+		left = min(left, max(wait-span, span/2-bad))
 	}
-	return false
+	return left
 }
 
-// oftenBad reports whether the target's spells add up to more than its limit, in the window that
-// has ended at the given age.
+// untilOftenBad is like untilMostlyBad. The target's spells must add up to more than its limit, in
+// the window that has ended at the given age.
 //
 // A single spell must last for the check's wait, also if it comes soon after a long outage. So each
 // spell counts for at most half of the limit, and it takes three spells to exceed the limit.
-func (b badTime) oftenBad(age time.Duration) bool {
+func (b badTime) untilOftenBad(age time.Duration) time.Duration {
 	limit := b.window / windowParts
 	var bad time.Duration
 	for _, spell := range b.spells {
 		inWindow := min(spell.Start, age+b.window) - max(spell.End, age)
 		bad += min(max(inWindow, 0), limit/2)
 	}
-	return bad > limit
+	return limit + time.Nanosecond - bad
 }
 
 // flapping reports whether the target has been bad three times within a window, up to its latest

@@ -146,6 +146,7 @@ func TestAFlappingTargetDoesNotKeepTheOthersInTheirSharedAlert(t *testing.T) {
 	shared.Targets = ids
 	key := Key{Name: ChecksUnknown, Subject: "shared"}
 	f.Firing = map[Key]*Alert{key: shared}
+	f.rules = NewChecks()
 	f.run(5*time.Minute, spec.OutcomeSuccess)
 	if alert := f.Firing[key]; alert == nil || !slices.Equal(alert.Targets, ids[:1]) {
 		t.Errorf("got %+v", alert)

@@ -24,54 +24,43 @@ const (
 	explainedTargets = 10
 )
 
-// checkEvaluation is an Evaluation with an index of the alerts about targets.
-type checkEvaluation struct {
+// Checks has the rules about targets, and about suspect nodes (nodes that fail many targets which
+// other nodes reach). It visits only the targets that are due; see agenda.go.
+type Checks struct {
 	*Evaluation
-	table *verdict.Table
-	// named maps each target to the rules of the firing alerts that include it.
-	named map[verdict.TargetID][]*targetRule
-	// withheld has the entries of named whose alerts cover no other; see [Silences.Withholds].
-	withheld map[naming]bool
-	// informed has the receivers of those entries of named whose rules are grouped.
-	informed map[naming][]string
-	// outages has the reaches of the alerts CheckDown and ChecksUnconfirmed that are not withheld.
-	// withheldOutages has the subjects of the others.
-	outages         map[scope][]reach
-	withheldOutages map[scope]bool
+	table  *verdict.Table
+	basis  basis
+	index  *alertIndex
+	agenda *agenda
+	// drained is Evaluation.Drained as of the previous evaluation.
+	drained map[string]bool
 }
 
-// naming is one target in the alert of one rule.
-type naming struct {
-	target verdict.TargetID
-	rule   *targetRule
-}
+// NewChecks returns the rules for a new leader. Their first evaluation visits all targets and
+// alerts.
+func NewChecks() *Checks { return &Checks{} }
 
-// Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many
-// targets which other nodes reach). Checks must run after the rule for NodeLost.
-func Checks(e *Evaluation, table *verdict.Table) {
+// Evaluate begins and ends the alerts. It must be part of each evaluation, and run after
+// [Cluster.Evaluate].
+func (c *Checks) Evaluate(e *Evaluation, table *verdict.Table) {
 	// The clock has stepped since the evaluation began, so the table's times can't be compared with
-	// e.Now. The next evaluation can do that.
+	// e.Now. The next evaluation can do that, and visits everything.
 	if table.ClockOffset() != e.ClockOffset {
+		c.basis = basis{}
 		return
 	}
-	c := &checkEvaluation{
-		Evaluation: e, table: table, named: map[verdict.TargetID][]*targetRule{}, withheld: map[naming]bool{},
-		informed: map[naming][]string{}, outages: map[scope][]reach{}, withheldOutages: map[scope]bool{},
-	}
-	for key, alert := range e.Firing {
-		c.index(key, alert)
-	}
-	c.beginRunAlerts()
-	c.beginAlerts()
-	for _, rule := range targetRules {
-		for key, alert := range e.Firing {
-			if key.Name == rule.name && e.Changed[key] == nil && ruleOf(key) == rule {
-				c.updateAlert(rule, key, alert)
-			}
-		}
-	}
-	c.countRuns()
+	c.Evaluation = e
+	c.table = table
+	due := c.takeWork()
+	c.beginRunAlerts(due)
+	c.beginAlerts(due)
+	c.updateAlerts(due)
+	c.countRuns(due)
 	c.updateSuspects()
+	// The index follows the updates only now, so their order has no effect.
+	for key := range e.Changed {
+		c.refresh(key)
+	}
 }
 
 // MarkNotified records in the history of targets that a receiver has accepted these alerts.
@@ -97,38 +86,6 @@ func TargetsOf(key Key, alert *Alert) []verdict.TargetID {
 	return alert.Targets
 }
 
-func (c *checkEvaluation) index(key Key, alert *Alert) {
-	rule := ruleOf(key)
-	if rule == nil {
-		return
-	}
-	for _, id := range TargetsOf(key, alert) {
-		c.named[id] = append(c.named[id], rule)
-		withheld := c.Silences != nil && c.Silences.Withholds(key, alert, id)
-		if withheld {
-			c.withheld[naming{id, rule}] = true
-		}
-		if rule.grouped {
-			c.informed[naming{id, rule}] = append(c.informed[naming{id, rule}], orDefault(alert.Receivers)...)
-		}
-		if rule.isOutage() {
-			c.indexOutage(id, alert, withheld)
-		}
-	}
-}
-
-// names reports whether one of the given alerts fires for a target.
-func (c *checkEvaluation) names(target *verdict.Facts, alerts ...string) bool {
-	return slices.ContainsFunc(c.named[target.ID], func(rule *targetRule) bool { return slices.Contains(alerts, rule.name) })
-}
-
-// coveredBy is like names, but it skips the alerts that a silence withholds.
-func (c *checkEvaluation) coveredBy(target *verdict.Facts, alerts ...string) bool {
-	return slices.ContainsFunc(c.named[target.ID], func(rule *targetRule) bool {
-		return slices.Contains(alerts, rule.name) && !c.withheld[naming{target.ID, rule}]
-	})
-}
-
 // groupKey identifies the targets that may share one alert.
 type groupKey struct {
 	rule                *targetRule
@@ -146,9 +103,12 @@ type group struct {
 	complete bool
 }
 
-func (c *checkEvaluation) beginAlerts() {
+func (c *Checks) beginAlerts(due work) {
 	groups := map[groupKey]*group{}
-	for target := range c.table.Unwell() {
+	for _, target := range due.targets {
+		if !c.table.IsUnwell(target.ID) {
+			continue
+		}
 		rule := c.ruleFor(target)
 		if c.leftToRuns(rule, target) {
 			continue
@@ -184,7 +144,7 @@ func (c *checkEvaluation) beginAlerts() {
 }
 
 // shareMessage reports whether two groups have the same cause, and a common receiver.
-func (c *checkEvaluation) shareMessage(a, b *group) bool {
+func (c *Checks) shareMessage(a, b *group) bool {
 	if a.rule != b.rule || a.cause != b.cause || a.silences != b.silences {
 		return false
 	}
@@ -192,7 +152,7 @@ func (c *checkEvaluation) shareMessage(a, b *group) bool {
 	return slices.ContainsFunc(c.Route(b.receivers), func(name string) bool { return slices.Contains(reached, name) })
 }
 
-func (c *checkEvaluation) beginGroup(g *group) {
+func (c *Checks) beginGroup(g *group) {
 	slices.SortFunc(g.targets, func(a, b *verdict.Facts) int {
 		return cmp.Or(cmp.Compare(a.ID.Check.Name, b.ID.Check.Name), cmp.Compare(a.ID.URL, b.ID.URL), cmp.Compare(a.ID.Node, b.ID.Node))
 	})
@@ -209,9 +169,9 @@ func (c *checkEvaluation) beginGroup(g *group) {
 // beginHiddenCertificate begins the alert about an expiring certificate, if the target's reason
 // hides it. A target may fail from one node for months, and would otherwise go Down without a
 // warning about its certificate.
-func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
+func (c *Checks) beginHiddenCertificate(target *verdict.Facts) {
 	isHidden := hasFailuresWarning(target) && !target.ExpiringCertificate.IsZero()
-	isNamed := slices.Contains(c.named[target.ID], certificateRule) || c.coveredBy(target, certificateRule.replacedBy...)
+	isNamed := c.index.names(target.ID, certificateRule) || c.index.covers(target.ID, certificateRule.replacedBy...)
 	if !isHidden || isNamed || c.isDrained(target) {
 		return
 	}
@@ -237,7 +197,7 @@ func groupCauseOf(target *verdict.Facts) string {
 
 // begin fires a new alert about the given targets. The alert gets only those labels that have the
 // same value for all these targets.
-func (c *checkEvaluation) begin(rule *targetRule, receivers []string, targets ...*verdict.Facts) {
+func (c *Checks) begin(rule *targetRule, receivers []string, targets ...*verdict.Facts) {
 	alert := c.describe(rule, targets)
 	alert.Receivers = asReceivers(receivers)
 	alert.Labels = labelsOf(rule, targets[0].ID, targets[0].Check)
@@ -259,14 +219,30 @@ func (c *checkEvaluation) begin(rule *targetRule, receivers []string, targets ..
 		alert.Labels["batch"] = key.Subject
 	}
 	c.Fire(key, alert)
-	c.index(key, alert)
+	c.index.set(key, alert, c.Silences)
+}
+
+// updateAlerts updates the due alerts, and those that a new alert may replace.
+func (c *Checks) updateAlerts(due work) {
+	for key, alert := range c.Changed {
+		for _, id := range TargetsOf(key, alert) {
+			for _, n := range c.index.namings[id] {
+				due.alerts[n.key] = true
+			}
+		}
+	}
+	for key := range due.alerts {
+		if c.Changed[key] == nil {
+			c.updateAlert(ruleOf(key), key, c.Firing[key])
+		}
+	}
 }
 
 // updateAlert updates a firing alert about targets. It ends the alert if all targets have
 // recovered. Otherwise it removes the recovered targets, or applies a higher severity, or a change
 // of the receivers, of Alert.Paused or of the annotation last_hop (the last router that answers on
 // the path to the target).
-func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
+func (c *Checks) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
 	last := ending{resolution: "resolved", since: c.Now}
@@ -278,6 +254,8 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 			remaining = append(remaining, target)
 			continue
 		}
+		// The target may stay in the alert for a while, because it waits for the others.
+		c.poll(id)
 		recovered = append(recovered, label(id)+" is "+end.resolution)
 		due = due || !end.awaitsGroup
 		longOverdue = longOverdue || end.longOverdue
@@ -319,7 +297,7 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	}
 }
 
-func (c *checkEvaluation) allInRecurringWindows(targets []*verdict.Facts) bool {
+func (c *Checks) allInRecurringWindows(targets []*verdict.Facts) bool {
 	for _, target := range targets {
 		if !inRecurringWindow(target.Check, c.Now) {
 			return false
@@ -341,7 +319,7 @@ func explain(target *verdict.Facts) string {
 // describe returns an alert about targets. The caller adds the labels and the receivers. The reason
 // of the verdict is an annotation and not a label. It can change during an outage, and receivers
 // would take a changed label for a second alert.
-func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
+func (c *Checks) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
 	first := targets[0]
 	var ids []verdict.TargetID
 	var reasons []string
@@ -477,11 +455,9 @@ func (r *targetRule) raisedSeverity(alert *Alert, targets []*verdict.Facts) (rai
 // updateSuspects keeps one alert firing for each suspect node, which is a node that fails many
 // targets that other nodes reach. These alerts are the only stored record of the suspect nodes, so
 // a new leader restores the list from them.
-func (c *checkEvaluation) updateSuspects() {
-	for key, alert := range c.Firing {
-		if key.Name != CheckNodeSuspect {
-			continue
-		}
+func (c *Checks) updateSuspects() {
+	for key := range c.index.suspects {
+		alert := c.Firing[key]
 		c.table.InheritSuspect(key.Subject, alert.Agreed, c.Now)
 		switch agreed := c.table.Agreement(key.Subject, c.Now); {
 		case c.table.Suspects()[key.Subject].IsZero():

@@ -19,6 +19,7 @@ import (
 type checkFixture struct {
 	Evaluation
 	table *verdict.Table
+	rules *Checks
 	check check.Check
 	// attempt has the reason and the certificate of the attempts.
 	attempt check.Attempt
@@ -27,7 +28,7 @@ type checkFixture struct {
 }
 
 func newCheckFixture(wait time.Duration, urls ...string) *checkFixture {
-	f := &checkFixture{table: verdict.New(), attempt: check.Attempt{Message: "got 503"}}
+	f := &checkFixture{table: verdict.New(), rules: NewChecks(), attempt: check.Attempt{Message: "got 503"}}
 	f.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	f.Firing = map[Key]*Alert{}
 	f.check.Name = "shop"
@@ -48,13 +49,15 @@ func (f *checkFixture) run(duration time.Duration, outcome spec.Outcome) {
 			f.table.Observe("n1", check.VoteReport{Handle: target.Handle, Vote: check.VoteOf(outcome), Since: f.Now, Attempt: attempt}, f.Now)
 		}
 		f.Changed = map[Key]*Alert{}
-		Checks(&f.Evaluation, f.table)
+		f.evaluate()
 		for _, alert := range f.Changed {
 			f.sent = append(f.sent, alert)
 		}
 		f.Now = f.Now.Add(time.Second)
 	}
 }
+
+func (f *checkFixture) evaluate() { f.rules.Evaluate(&f.Evaluation, f.table) }
 
 const shopURL = "http://shop.test/"
 
@@ -237,7 +240,7 @@ func TestAlertGetsTheLastHopBeforeOrAfterItBegins(t *testing.T) {
 				}
 			}
 			f.Changed = map[Key]*Alert{}
-			Checks(&f.Evaluation, f.table)
+			f.evaluate()
 			for _, alert := range f.Changed {
 				f.sent = append(f.sent, alert)
 			}

@@ -5,13 +5,13 @@ package rules
 // receiver. An alert that a silence withholds covers nothing.
 
 import (
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -61,28 +61,19 @@ func containsAll(names, wanted []string) bool {
 	return !slices.ContainsFunc(wanted, func(name string) bool { return !slices.Contains(names, name) })
 }
 
-// scope is what a target can depend on: a check's pairs on one node, or all targets of a check.
-type scope struct {
-	check spec.ObjectName
-	node  string
-}
-
-// indexOutage records that CheckDown or ChecksUnconfirmed names a target.
-func (c *checkEvaluation) indexOutage(id verdict.TargetID, alert *Alert, withheld bool) {
-	own := reach{alert.Labels["severity"], alert.Receivers}
-	for _, s := range []scope{{id.Check, id.Node}, {check: id.Check}} {
-		if withheld {
-			c.withheldOutages[s] = true
-		} else if !slices.ContainsFunc(c.outages[s], own.equal) {
-			c.outages[s] = append(c.outages[s], own)
-		}
-	}
+// receiversFor returns the receivers that need a rule's alert about a target now. waiting counts
+// the further ones for which only a possible cause covers it.
+func (c *Checks) receiversFor(rule *targetRule, target *verdict.Facts) (receivers []string, waiting int) {
+	own := rule.reachOf(target.Check)
+	known, possible := c.causesOf(rule, target)
+	receivers = c.uncovered(own, slices.Concat(known, possible))
+	return receivers, len(c.uncovered(own, known)) - len(receivers)
 }
 
 // causesOf returns the alerts that may cover a rule's alert about a target. The known ones fire
 // about its cause. The possible ones count only for a limited time: they may still begin, or their
 // subject may not be the cause.
-func (c *checkEvaluation) causesOf(rule *targetRule, target *verdict.Facts) (known, possible []reach) {
+func (c *Checks) causesOf(rule *targetRule, target *verdict.Facts) (known, possible []reach) {
 	switch {
 	case rule == unknownRule && c.allNodesLost(target) && c.coversNode(target.ID.Node):
 		return []reach{nodeReach}, nil
@@ -92,27 +83,40 @@ func (c *checkEvaluation) causesOf(rule *targetRule, target *verdict.Facts) (kno
 	return nil, nil
 }
 
+// dependencies is like verdict.Table.Dependencies, and watches each check that it looks up.
+func (c *Checks) dependencies(target *verdict.Facts) iter.Seq[verdict.Dependency] {
+	return func(yield func(verdict.Dependency) bool) {
+		c.watchDependency(target.ID, target.Check)
+		for dependency := range c.table.Dependencies(target.ID) {
+			if !yield(dependency) {
+				return
+			}
+			c.watchDependency(target.ID, dependency.Check)
+		}
+	}
+}
+
 // dependencyAlerts is causesOf for a failing target. It follows the chain of dependencies up to the
 // first one that works.
-func (c *checkEvaluation) dependencyAlerts(rule *targetRule, target *verdict.Facts) (known, possible []reach) {
+func (c *Checks) dependencyAlerts(rule *targetRule, target *verdict.Facts) (known, possible []reach) {
 	catchUp := min(*target.Check.Spec.AlertAfter, maxCatchUp)
-	for dependency := range c.table.Dependencies(target.ID) {
+	for dependency := range c.dependencies(target) {
 		if dependency.Down {
 			catchUp = chainCatchUp
 		} else if c.failsWithout(dependency, target, catchUp) {
 			break
 		}
-		s := scope{dependency.Check.Key(), dependency.Node}
-		isWithheld := c.withheldOutages[s] && len(c.outages[s]) == 0
-		if isWithheld || isMuted(dependency.Check, c.Now) {
+		alerts, allWithheld := c.index.outagesIn(scope{dependency.Check.Key(), dependency.Node})
+		if allWithheld || c.isMuted(target.ID, dependency.Check) {
 			continue
 		}
 		if dependency.Down {
-			known = append(known, c.outages[s]...)
+			known = append(known, alerts...)
 		} else {
-			possible = append(possible, c.outages[s]...)
+			possible = append(possible, alerts...)
 		}
-		if !dependency.Recovered.IsZero() || !c.lasted(rule, target, dependencyWait, c.Now) {
+		isCatchingUp := !dependency.Recovered.IsZero()
+		if isCatchingUp || !c.lasted(rule, target, dependencyWait, c.Now) {
 			possible = append(possible, rule.reachOf(dependency.Check))
 		}
 	}
@@ -122,7 +126,7 @@ func (c *checkEvaluation) dependencyAlerts(rule *targetRule, target *verdict.Fac
 // failsWithout reports whether a dependency that is not down is ruled out as the cause of a
 // target's failure. The two checks see an outage and its end at different times. So failsWithout
 // requests new attempts, and waits for them for up to verdict.Grace.
-func (c *checkEvaluation) failsWithout(dependency verdict.Dependency, target *verdict.Facts, catchUp time.Duration) bool {
+func (c *Checks) failsWithout(dependency verdict.Dependency, target *verdict.Facts, catchUp time.Duration) bool {
 	since := target.State.Time
 	if !dependency.Recovered.IsZero() {
 		since = dependency.Recovered.Add(catchUp)
@@ -130,21 +134,23 @@ func (c *checkEvaluation) failsWithout(dependency verdict.Dependency, target *ve
 		return true
 	}
 	switch {
-	case c.Now.Before(since):
+	case c.waitsUntil(target.ID, since):
 		return false
 	case c.Now.Sub(since) >= verdict.Grace:
 		return true
 	case !target.Confirmed.IsZero() && target.Confirmed.Before(since):
 		c.table.Confirm(target.ID)
-		return false
+	case c.table.ConfirmPass(dependency, since):
+		return true
 	}
-	return c.table.ConfirmPass(dependency, since)
+	c.poll(target.ID)
+	return false
 }
 
 // rootCauseIsDown reports whether the check that has given a target the reason Dependency is still
 // down. After its recovery, the targets behind it keep that reason until they have new votes.
-func (c *checkEvaluation) rootCauseIsDown(target *verdict.Facts) (down bool) {
-	for dependency := range c.table.Dependencies(target.ID) {
+func (c *Checks) rootCauseIsDown(target *verdict.Facts) (down bool) {
+	for dependency := range c.dependencies(target) {
 		down = dependency.Down
 		if !dependency.BlamesNext {
 			break
@@ -156,7 +162,7 @@ func (c *checkEvaluation) rootCauseIsDown(target *verdict.Facts) (down bool) {
 // currentReceivers returns Alert.Receivers for a firing alert about these targets. A receiver keeps
 // the alert while a check lists it. It joins when the alert's only target is bad, and nothing
 // covers it.
-func (c *checkEvaluation) currentReceivers(rule *targetRule, alert *Alert, targets []*verdict.Facts) []string {
+func (c *Checks) currentReceivers(rule *targetRule, alert *Alert, targets []*verdict.Facts) []string {
 	informed := orDefault(alert.Receivers)
 	var names []string
 	for _, target := range targets {
@@ -176,10 +182,10 @@ func (c *checkEvaluation) currentReceivers(rule *targetRule, alert *Alert, targe
 
 // lateReceivers returns the receivers that would get a firing alert about one target if it began
 // now.
-func (c *checkEvaluation) lateReceivers(rule *targetRule, target *verdict.Facts) []string {
+func (c *Checks) lateReceivers(rule *targetRule, target *verdict.Facts) []string {
 	current := c.ruleFor(target)
 	standsForCurrent := rule == current || (rule.name == CheckDown && current.isOutage())
-	if rule.grouped || !standsForCurrent || isMuted(target.Check, c.Now) {
+	if rule.grouped || !standsForCurrent || c.isMuted(target.ID, target.Check) {
 		return nil
 	}
 	if decided, receivers := c.decideDue(current, target); decided.isDue() {
@@ -191,8 +197,8 @@ func (c *checkEvaluation) lateReceivers(rule *targetRule, target *verdict.Facts)
 // decideSecondGroup is decideStart for a target that the rule's alert already names. A receiver
 // that lacks an alert about a group can't join it, because the other targets may be paused, covered
 // or well by now. So it gets an alert of its own.
-func (c *checkEvaluation) decideSecondGroup(rule *targetRule, target *verdict.Facts) (decision, []string) {
-	informed := c.informed[naming{target.ID, rule}]
+func (c *Checks) decideSecondGroup(rule *targetRule, target *verdict.Facts) (decision, []string) {
+	informed := c.index.groupReceivers(target.ID, rule)
 	isInformed := func(name string) bool { return slices.Contains(informed, name) }
 	listed := target.Check.Spec.Receivers
 	if !slices.ContainsFunc(listed, isInformed) || containsAll(informed, listed) {

@@ -2,6 +2,7 @@ package rules
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -52,21 +53,35 @@ func (s *site) set(attempt check.Attempt, names ...string) {
 	}
 }
 
+// probe reports an attempt at each of these checks that exists.
+func (s *site) probe(names ...string) {
+	for _, name := range names {
+		_, targets := s.table.Assignment("n1", spec.ObjectName{Namespace: "default", Name: name})
+		for _, target := range targets {
+			attempt := s.attempts[name]
+			attempt.Time = s.Now
+			report := check.VoteReport{Handle: target.Handle, Vote: check.VoteOf(attempt.Outcome), Since: s.Now, Attempt: &attempt}
+			s.table.Observe("n1", report, s.Now)
+		}
+	}
+}
+
+// tick evaluates the verdicts and the rules, and then lets a second pass.
+func (s *site) tick() {
+	s.table.Tick(s.Now)
+	s.Changed = map[Key]*Alert{}
+	s.evaluate()
+	s.Now = s.Now.Add(time.Second)
+}
+
 // expect lets time pass, and compares the alerts that begin or change, such as "shop>ops,web".
 // Those of one evaluation are joined by a plus.
 func (s *site) expect(duration time.Duration, want string) {
 	s.t.Helper()
 	var messages []string
 	for range duration / time.Second {
-		for name, attempt := range s.attempts {
-			_, targets := s.table.Assignment("n1", spec.ObjectName{Namespace: "default", Name: name})
-			attempt.Time = s.Now
-			report := check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteOf(attempt.Outcome), Since: s.Now, Attempt: &attempt}
-			s.table.Observe("n1", report, s.Now)
-		}
-		s.table.Tick(s.Now)
-		s.Changed = map[Key]*Alert{}
-		Checks(&s.Evaluation, s.table)
+		s.probe(slices.Collect(maps.Keys(s.attempts))...)
+		s.tick()
 		var alerts []string
 		for _, alert := range s.Changed {
 			if alert.Firing() {
@@ -77,7 +92,6 @@ func (s *site) expect(duration time.Duration, want string) {
 			slices.Sort(alerts)
 			messages = append(messages, strings.Join(alerts, "+"))
 		}
-		s.Now = s.Now.Add(time.Second)
 	}
 	if got := strings.Join(messages, " "); got != want {
 		s.t.Fatalf("got the alerts %q, want %q", got, want)

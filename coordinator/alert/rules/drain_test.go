@@ -16,7 +16,7 @@ func TestATargetOfADrainedNodeIsQuietOnlyWhileThatNodeHasNoResult(t *testing.T) 
 			f.table.Reassign(f.Now)
 			f.table.Tick(f.Now)
 			f.Changed = map[Key]*Alert{}
-			Checks(&f.Evaluation, f.table)
+			f.evaluate()
 			f.Now = f.Now.Add(time.Second)
 		}
 	}

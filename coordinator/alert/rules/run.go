@@ -2,7 +2,6 @@ package rules
 
 import (
 	"maps"
-	"slices"
 	"strconv"
 	"time"
 
@@ -39,27 +38,35 @@ func followsRuns(target *verdict.Facts) bool {
 }
 
 // leftToRuns reports whether only beginRunAlerts may begin a rule's alert about a target.
-func (c *checkEvaluation) leftToRuns(rule *targetRule, target *verdict.Facts) bool {
-	return rule.name == CheckDown && followsRuns(target) && c.table.Failures(target.ID).Count > 0
+func (c *Checks) leftToRuns(rule *targetRule, target *verdict.Facts) bool {
+	return rule.name == CheckDown && followsRuns(target) && c.hasFailedRuns(target.ID)
 }
+
+// hasFailedRuns reports whether a target is a job with pending failures.
+func (c *Checks) hasFailedRuns(id verdict.TargetID) bool { return c.table.Failures(id).Count > 0 }
 
 // beginRunAlerts begins a CheckDown for each job with pending failures, or clears the failures that
 // need no alert.
-func (c *checkEvaluation) beginRunAlerts() {
-	for target := range c.table.FailedJobs() {
+func (c *Checks) beginRunAlerts(due work) {
+	for _, target := range due.targets {
+		if !c.hasFailedRuns(target.ID) {
+			continue
+		}
 		first := c.table.Failures(target.ID).First
 		inTransit := first.Reason == check.ReasonLate && c.Now.Sub(first.Time).Abs() < transitWait
 		switch {
-		case c.names(target, CheckDown):
+		case c.index.names(target.ID, downRule):
 		case c.needsNoRunAlert(target):
 			c.table.IgnoreFailures(target.ID)
 		case !followsRuns(target) || target.State.Reason == check.ReasonDependency:
 			// The general rule decides.
-		case isMuted(target.Check, c.Now):
+		case c.isMuted(target.ID, target.Check):
 			// The run has failed before this pause, so its alert follows the pause.
 		case inTransit:
+			c.poll(target.ID)
 		case c.unsent(target):
 			// A chat still collects the end of the previous alert, and should get that first.
+			c.poll(target.ID)
 		default:
 			c.beginRunAlert(target, first)
 		}
@@ -67,16 +74,14 @@ func (c *checkEvaluation) beginRunAlerts() {
 }
 
 // beginRunAlert begins the CheckDown for a job's first pending failure.
-func (c *checkEvaluation) beginRunAlert(target *verdict.Facts, first check.RunFailure) {
+func (c *Checks) beginRunAlert(target *verdict.Facts, first check.RunFailure) {
 	failed := *target
 	failed.State = check.Transition{Time: first.Time, Verdict: check.Down, Reason: first.Reason, Message: first.Message}
 	rule := c.ruleFor(&failed)
-	known, possible := c.causesOf(rule, target)
-	own := rule.reachOf(target.Check)
-	receivers := c.uncovered(own, slices.Concat(known, possible))
+	receivers, waiting := c.receiversFor(rule, target)
 	// The next success ends the alert, so a receiver that still waits for a dependency could miss
 	// it.
-	if len(receivers) == 0 || len(receivers) < len(c.uncovered(own, known)) {
+	if len(receivers) == 0 || waiting > 0 {
 		return
 	}
 	c.begin(rule, receivers, &failed)
@@ -87,7 +92,7 @@ func (c *checkEvaluation) beginRunAlert(target *verdict.Facts, first check.RunFa
 
 // needsNoRunAlert reports whether the pending failures of a job without a CheckDown will never get
 // one.
-func (c *checkEvaluation) needsNoRunAlert(target *verdict.Facts) bool {
+func (c *Checks) needsNoRunAlert(target *verdict.Facts) bool {
 	switch {
 	case alertsAreOff(target.Check):
 		return true
@@ -100,12 +105,12 @@ func (c *checkEvaluation) needsNoRunAlert(target *verdict.Facts) bool {
 
 // unsent reports whether a working receiver still waits for the latest state of a target's
 // CheckDown.
-func (c *checkEvaluation) unsent(target *verdict.Facts) bool {
+func (c *Checks) unsent(target *verdict.Facts) bool {
 	return c.Unsent != nil && c.Unsent(Key{Name: CheckDown, Target: target.ID})
 }
 
 // decideRunEnd is decideEnd for the CheckDown of a target for which followsRuns is true.
-func (c *checkEvaluation) decideRunEnd(target *verdict.Facts) ending {
+func (c *Checks) decideRunEnd(target *verdict.Facts) ending {
 	// A job waits for its first ping again if an edit has taken back its deadline.
 	recovered := target.State.Verdict == check.Up || target.State.Reason == check.ReasonNoPing
 	if !recovered {
@@ -121,6 +126,7 @@ func (c *checkEvaluation) decideRunEnd(target *verdict.Facts) ending {
 	// A receiver gets only the latest state of an alert. So the alert must not end while a chat
 	// still collects its beginning.
 	if c.unsent(target) || mayRelapse {
+		c.poll(target.ID)
 		return ending{}
 	}
 	return end
@@ -129,8 +135,11 @@ func (c *checkEvaluation) decideRunEnd(target *verdict.Facts) ending {
 // countRuns writes the failures of each job into its CheckDown. It must run after the alerts have
 // begun and ended. The failures stay pending until the alert ends, so a new leader finds them even
 // if the alert was not stored.
-func (c *checkEvaluation) countRuns() {
-	for target := range c.table.FailedJobs() {
+func (c *Checks) countRuns(due work) {
+	for _, target := range due.targets {
+		if !c.hasFailedRuns(target.ID) {
+			continue
+		}
 		key := Key{Name: CheckDown, Target: target.ID}
 		failures := c.table.Failures(target.ID)
 		if alert := c.Firing[key]; alert != nil {

@@ -26,6 +26,8 @@ type Silences interface {
 	// The silence may also be an acknowledgement, or one in an Alertmanager.
 	// The target selects one of the alert's targets, and is zero for other subjects.
 	Withholds(key Key, alert *Alert, target verdict.TargetID) bool
+	// TakeAffected returns the alerts for which Withholds may have changed since the last call.
+	TakeAffected() map[Key]bool
 }
 
 // withholds reports whether an alert about the cluster fires, and a silence withholds it.
@@ -41,7 +43,7 @@ func (e *Evaluation) covers(name, subject string) bool {
 }
 
 // silencesOf returns groupKey.silences for a target.
-func (c *checkEvaluation) silencesOf(rule *targetRule, target *verdict.Facts) string {
+func (c *Checks) silencesOf(rule *targetRule, target *verdict.Facts) string {
 	if c.Silences == nil || !rule.grouped {
 		return ""
 	}

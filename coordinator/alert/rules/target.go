@@ -23,6 +23,9 @@ const (
 	// they have queued. The usual delay, verdict.Grace, is too long here, because the check may
 	// leave this state before the delay ends.
 	gapWait = 10 * time.Second
+	// tickSkew is how much sooner than computed the wait for an alert can end.
+	// verdict.Facts.Undecided counts toward it, and advances only with the ticks of the table.
+	tickSkew = 2 * time.Second
 )
 
 // targetRule describes one of the alerts about targets.
@@ -81,7 +84,7 @@ func isFlaky(target *verdict.Facts) bool {
 // targetRules has a rule for every state other than Up. A target gets the first rule whose function
 // "begins" accepts its state.
 var targetRules = []*targetRule{
-	{name: CheckDown, severity: Critical, title: "Down", adjective: "Down", begins: uptime.IsDown, continues: isNotPassing},
+	downRule,
 	{
 		name: ChecksUnconfirmed, severity: Critical, title: "Unconfirmed outage", adjective: "failing, but unconfirmed",
 		begins: isFailing, continues: isNotPassing, replacedBy: []string{CheckDown}, grouped: true,
@@ -95,6 +98,9 @@ var targetRules = []*targetRule{
 }
 
 var (
+	downRule = &targetRule{
+		name: CheckDown, severity: Critical, title: "Down", adjective: "Down", begins: uptime.IsDown, continues: isNotPassing,
+	}
 	failuresRule    = warningRule("failures", verdict.CauseFailures)
 	certificateRule = warningRule("certificate", verdict.CauseCertificate)
 	unknownRule     = &targetRule{
@@ -156,8 +162,10 @@ const (
 
 func (d decision) isDue() bool { return d == begins || d == awaitsGroup }
 
-func isMuted(check *check.Check, now time.Time) bool {
-	return now.Before(check.PausedUntil()) || alertsAreOff(check)
+// isMuted reports whether a check is paused, or has its alerts off. It is the check of the target,
+// or a dependency.
+func (c *Checks) isMuted(id verdict.TargetID, check *check.Check) bool {
+	return alertsAreOff(check) || c.waitsUntil(id, check.PausedUntil())
 }
 
 func alertsAreOff(check *check.Check) bool {
@@ -171,7 +179,7 @@ func inRecurringWindow(check *check.Check, now time.Time) bool {
 }
 
 // ruleFor returns the rule for a target that is not Up, or has no passing vote.
-func (c *checkEvaluation) ruleFor(target *verdict.Facts) *targetRule {
+func (c *Checks) ruleFor(target *verdict.Facts) *targetRule {
 	for _, rule := range targetRules {
 		if rule.begins(target.State) && !c.allNodesLost(target) {
 			return rule
@@ -180,32 +188,41 @@ func (c *checkEvaluation) ruleFor(target *verdict.Facts) *targetRule {
 	return unknownRule
 }
 
-func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
+func (c *Checks) allNodesLost(target *verdict.Facts) bool {
+	if target.Nodes == 0 || len(target.Unready) < target.Nodes {
+		return false
+	}
+	c.agenda.watch(target.ID, nodesInput)
 	unreported := func(node string) bool { return !c.reportsNode(node) }
-	return target.Nodes > 0 && len(target.Unready) == target.Nodes && !slices.ContainsFunc(target.Unready, unreported)
+	return !slices.ContainsFunc(target.Unready, unreported)
 }
 
 // awaitsOwnNode reports whether the node of a pair is away without an alert so far, or has just
 // returned. After its return, the node gets as much time for its first vote as a node that has just
 // joined.
-func (c *checkEvaluation) awaitsOwnNode(target *verdict.Facts) bool {
-	return !c.allNodesLost(target) && c.Now.Sub(target.NodeAway) < verdict.Grace+unknownRule.groupWait(target)
+func (c *Checks) awaitsOwnNode(target *verdict.Facts) bool {
+	return !c.allNodesLost(target) && c.waitsUntil(target.ID, target.NodeAway.Add(verdict.Grace+unknownRule.groupWait(target)))
 }
 
 // isDrained reports whether an alert about a target would only be about drained machines.
-func (c *checkEvaluation) isDrained(target *verdict.Facts) bool {
-	return len(c.Drained) > 0 && c.table.ConcernsOnly(target.ID, c.Drained)
+func (c *Checks) isDrained(target *verdict.Facts) bool {
+	if len(c.Drained) == 0 || !c.table.ConcernsOnly(target.ID, c.Drained) {
+		return false
+	}
+	// The start of a drain changes no alert, so only its end needs a watch.
+	c.agenda.watch(target.ID, nodesInput)
+	return true
 }
 
 // decideStart decides whether a rule's alert about a target begins now. If the alert is due, it
 // also returns the receivers that need it.
-func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) (decision, []string) {
+func (c *Checks) decideStart(rule *targetRule, target *verdict.Facts) (decision, []string) {
 	switch {
-	case isMuted(target.Check, c.Now):
+	case c.isMuted(target.ID, target.Check):
 		return muted, nil
-	case c.coveredBy(target, rule.replacedBy...):
+	case c.index.covers(target.ID, rule.replacedBy...):
 		return alreadyNamed, nil
-	case slices.Contains(c.named[target.ID], rule):
+	case c.index.names(target.ID, rule):
 		return c.decideSecondGroup(rule, target)
 	}
 	return c.decideDue(rule, target)
@@ -213,7 +230,7 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) (
 
 // decideDue is like decideStart, but ignores pauses and the alerts that name the target. It
 // requests the attempts that it waits for.
-func (c *checkEvaluation) decideDue(rule *targetRule, target *verdict.Facts) (decision, []string) {
+func (c *Checks) decideDue(rule *targetRule, target *verdict.Facts) (decision, []string) {
 	switch {
 	case c.isDrained(target):
 		return drained, nil
@@ -222,11 +239,9 @@ func (c *checkEvaluation) decideDue(rule *targetRule, target *verdict.Facts) (de
 	case !c.hasEvidence(rule, target):
 		return awaitsEvidence, nil
 	}
-	own := rule.reachOf(target.Check)
-	known, possible := c.causesOf(rule, target)
-	receivers := c.uncovered(own, slices.Concat(known, possible))
+	receivers, waiting := c.receiversFor(rule, target)
 	switch {
-	case len(c.uncovered(own, known)) == 0:
+	case len(receivers) == 0 && waiting == 0:
 		return covered, nil
 	case len(receivers) == 0:
 		return awaitsDependency, nil
@@ -241,8 +256,11 @@ func (c *checkEvaluation) decideDue(rule *targetRule, target *verdict.Facts) (de
 	// bad attempt counts.
 	case !target.Confirmed.IsZero() && !c.lasted(rule, target, 0, target.Confirmed):
 		c.table.Confirm(target.ID)
+		c.poll(target.ID)
 		return awaitsAttempt, nil
 	case !c.lasted(rule, target, rule.groupWait(target), c.Now):
+		// Another target may complete the group at any time.
+		c.poll(target.ID)
 		return awaitsGroup, receivers
 	}
 	return begins, receivers
@@ -251,11 +269,11 @@ func (c *checkEvaluation) decideDue(rule *targetRule, target *verdict.Facts) (de
 // hasEvidence reports whether the current votes (the results of the probing nodes) support the
 // target's verdict. Votes can be missing, for example after a change of the leader. The target then
 // keeps its old verdict without evidence, for at most verdict.Grace.
-func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
+func (c *Checks) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
 		// After a restore, the nodes take longer to come back.
-		votesWereDue := c.nodesHaveReconnected() && !c.Restored
+		votesWereDue := c.nodesHaveReconnected(target) && !c.Restored
 		return votesWereDue || target.State.Reason == check.ReasonGap
 	case rule.name == CheckWarning:
 		return target.Warning+target.Failing > 0
@@ -267,27 +285,36 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 
 // nodesHaveReconnected reports whether the nodes have had the time to send their votes to this
 // leader.
-func (c *checkEvaluation) nodesHaveReconnected() bool {
-	return c.Now.Sub(c.TermStart) >= verdict.ReconnectTime
+func (c *Checks) nodesHaveReconnected(target *verdict.Facts) bool {
+	return !c.waitsUntil(target.ID, c.TermStart.Add(verdict.ReconnectTime))
 }
 
 // lasted reports whether a target's bad time up to the parameter until is enough for an alert. The
 // parameter extra delays the result.
+func (c *Checks) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration, until time.Time) bool {
+	if !rule.begins(target.State) {
+		return false
+	}
+	left := c.timeLeft(rule, target, extra, until)
+	if left > 0 {
+		c.waitFor(target.ID, left-tickSkew)
+	}
+	return left <= 0
+}
+
+// timeLeft returns how long a target must at least stay in its state before lasted is true.
 //
 // A target may alternate between bad states, such as Down and Unknown, so that no single state
 // lasts long enough. So if no alert names the target yet, the times of all bad states are added up.
 // If the target has often failed or had a warning, the alert is due. If it has mostly been bad, the
 // state that this rule is about needs to last only one minute, or alertAfter if that is shorter.
-func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration, until time.Time) bool {
-	if !rule.begins(target.State) {
-		return false
-	}
+func (c *Checks) timeLeft(rule *targetRule, target *verdict.Facts, extra time.Duration, until time.Time) time.Duration {
 	wait := *target.Check.Spec.AlertAfter
 	if rule == unknownRule {
 		wait = max(wait, verdict.Grace)
 	}
 	if target.State.Reason == check.ReasonGap {
-		return c.Now.Sub(target.State.Time) >= gapWait+extra
+		return gapWait + extra - c.Now.Sub(target.State.Time)
 	}
 	// Before a target becomes Unconfirmed, it has already been failing while it waited for more
 	// votes.
@@ -300,22 +327,25 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	// A flaky target fails some of its attempts, so it has short outages by chance. The alert
 	// CheckWarning already reports that. So CheckDown begins only if the target is Down for at
 	// least half of the time.
-	if rule.name == CheckDown && isFlaky(target) && c.coveredBy(target, CheckWarning) {
-		return own.mostlyBad(wait + extra)
+	if rule.name == CheckDown && isFlaky(target) && c.index.covers(target.ID, CheckWarning) {
+		return own.untilMostlyBad(wait + extra)
 	}
-	if own.due(wait, extra) {
-		return true
+	left := min(own.untilMostlyBad(wait+extra), own.untilOftenBad(extra))
+	if left <= 0 {
+		return left
 	}
-	longUnwell := false
-	if !c.coveredBy(target, CheckDown, ChecksUnconfirmed, CheckWarning, ChecksUnknown) {
-		if rule != unknownRule && measure(target, isFailingOrWarning, until).oftenBad(extra) {
-			return true
-		}
-		longUnwell = measure(target, uptime.IsUnwell, until).mostlyBad(wait + extra)
+	shortWait := own.untilMostlyBad(min(wait, time.Minute) + extra)
+	if ageUnknown := c.Now.Sub(target.Rewound) < relapseTime; ageUnknown {
+		left = min(left, shortWait)
 	}
-	ageUnknown := c.Now.Sub(target.Rewound) < relapseTime
-	waitIsOver := longUnwell || ageUnknown
-	return waitIsOver && own.mostlyBad(min(wait, time.Minute)+extra)
+	if c.index.covers(target.ID, CheckDown, ChecksUnconfirmed, CheckWarning, ChecksUnknown) {
+		return left
+	}
+	if rule != unknownRule {
+		left = min(left, measure(target, isFailingOrWarning, until).untilOftenBad(extra))
+	}
+	longUnwell := measure(target, uptime.IsUnwell, until).untilMostlyBad(wait + extra)
+	return min(left, max(longUnwell, shortWait))
 }
 
 // groupWait returns how long an alert for several targets is delayed after its first target is due,
@@ -369,13 +399,13 @@ func resolutionFor(current check.Verdict) string { return "now " + string(curren
 
 // decideEnd decides whether a rule's alert still applies to a target. The target is nil if it was
 // removed.
-func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) ending {
+func (c *Checks) decideEnd(rule *targetRule, target *verdict.Facts) ending {
 	switch {
 	case target == nil:
 		return ending{resolution: "no longer checked", since: c.Now}
-	case isMuted(target.Check, c.Now) && !inRecurringWindow(target.Check, c.Now):
+	case c.isMuted(target.ID, target.Check) && !inRecurringWindow(target.Check, c.Now):
 		return ending{resolution: "paused", since: c.Now}
-	case c.coveredBy(target, rule.replacedBy...):
+	case c.index.covers(target.ID, rule.replacedBy...):
 		return ending{resolution: resolutionFor(target.State.Verdict), since: c.Now}
 	case rule == certificateRule && isRenewedBehindFailures(target):
 		return ending{resolution: "resolved", since: c.Now}
@@ -383,7 +413,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 		return c.decideRunEnd(target)
 	case rule.continues(target.State) || target.Passing+target.Failing == 0:
 		return ending{}
-	case !c.nodesHaveReconnected() && !c.Restored:
+	case !c.nodesHaveReconnected(target) && !c.Restored:
 		return ending{}
 	}
 	past := measure(target, rule.continues, c.Now)
@@ -396,6 +426,11 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	}
 	overdue := good - rule.keepFiringFor(target, past)
 	if overdue < 0 && !c.Restored {
+		c.waitFor(target.ID, min(-overdue, past.untilSpellExpires()))
+		// The next attempt may pass, which shortens the wait.
+		if target.AttemptFailed {
+			c.poll(target.ID)
+		}
 		return ending{}
 	}
 	resolution := resolutionFor(target.State.Verdict)

@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"iter"
 	"net"
 	"time"
 
@@ -52,17 +51,6 @@ type Facts struct {
 	// NodeAway is set only if the ID has a node. It is the last time at which the cluster knew that
 	// this node was not Ready, or zero.
 	NodeAway time.Time
-}
-
-// Unwell returns the targets for which IsUnwell is true. It visits all targets.
-func (t *Table) Unwell() iter.Seq[*Facts] {
-	return func(yield func(*Facts) bool) {
-		for _, target := range t.handles {
-			if t.IsUnwell(target.id()) && !yield(t.factsOf(target)) {
-				return
-			}
-		}
-	}
 }
 
 // IsUnwell reports whether a target is not Up, or has no passing vote. It is false if the target

@@ -89,7 +89,9 @@ func TestEveryVoteHasEvidenceAfterAnyReportsAndRecords(test *testing.T) {
 }
 
 func readEverything(t *rapid.T, table *Table, now time.Time) {
-	for range table.Unwell() {
+	for _, id := range table.IDs(ordered.Range{}) {
+		table.IsUnwell(id)
+		table.Facts(id)
 	}
 	table.Verdicts()
 	table.Suspects()

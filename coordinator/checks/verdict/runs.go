@@ -1,23 +1,6 @@
 package verdict
 
-import (
-	"iter"
-
-	"github.com/musterhq/muster/coordinator/checks/push"
-)
-
-// FailedJobs returns the targets of push checks that have pending failures, whatever their verdict
-// is now.
-func (t *Table) FailedJobs() iter.Seq[*Facts] {
-	return func(yield func(*Facts) bool) {
-		for _, targets := range t.tokenUsers {
-			owner := targets[0]
-			if owner.push.job.Record().PendingFailures > 0 && !yield(t.factsOf(owner)) {
-				return
-			}
-		}
-	}
-}
+import "github.com/musterhq/muster/coordinator/checks/push"
 
 // Failures returns the failed and overdue runs of a push check that its alert counts, or that wait
 // for an alert. It returns the zero value for any other target.

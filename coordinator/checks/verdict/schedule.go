@@ -38,6 +38,29 @@ func (t *Table) WakeAll() {
 	}
 }
 
+// Missed evaluates the targets that a Tick would skip now. It returns those that have changed by
+// that, or have needed an earlier deadline. Simulations use it to prove that there are none. It
+// leaves the deadlines and the result of TakeTouched as they are, so it hides no later fault.
+func (t *Table) Missed(now time.Time) (missed []TargetID) {
+	touched := t.TakeTouched()
+	t.wakeDependents()
+	for _, target := range t.handles {
+		planned := t.deadlines.Get(target)
+		isDue := !planned.IsZero() && !planned.After(now)
+		if isDue || t.awake[target] {
+			continue
+		}
+		t.judge(target, now)
+		needed := deadline.Next(now, planned, t.deadlines.Get(target))
+		if t.awake[target] || !needed.Equal(planned) {
+			missed = append(missed, target.id())
+		}
+		t.deadlines.Set(target, planned)
+	}
+	t.touched = touched
+	return missed
+}
+
 // wakeTargetsOf wakes the targets that a node probes, and also the pairs that it can't probe.
 func (t *Table) wakeTargetsOf(node *nodeState) {
 	maps.Copy(t.awake, node.targets)
