@@ -21,7 +21,7 @@ var checkMutants = []mutant{
 	// A node's trace is shared by the targets of all networks.
 	{"paths", "coordinator/checks/paths/tracker.go", `other.network == network && `, ``},
 	// A record is forgotten if its write fails.
-	{"verdicts", "coordinator/store/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
+	{"verdicts", "coordinator/store/backlog/backlog.go", `range b.writes {`, `range map[K]bool{} {`},
 	// An outpost that was just deleted gets a status.
 	{"verdicts", "coordinator/checks/outposts.go", `[]store.Cond{{Key: info.Key, Revision: info.Revision}}`, `nil`},
 	// A late report on a replaced stream overwrites the node's newer vote.
