@@ -100,7 +100,7 @@ type Alerter struct {
 	leaderFlaps bool
 	// silences has the silences that have not ended. It is nil while there is none.
 	silences *silences
-	// unsettled is true if the silences have changed since the last call of settleSilencesLocked.
+	// unsettled is true if an alert has lost a silence since the last call of settleSilencesLocked.
 	unsettled bool
 	// affected has the next result of rules.Silences.TakeAffected. It is nil while the rules
 	// get no silences.

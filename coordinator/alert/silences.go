@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/silence"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -23,7 +24,7 @@ import (
 // leaders' clocks differ a little.
 const clockMargin = time.Minute
 
-// silences is the set of silences at one time. It is never modified.
+// silences is the set of silences at one time. Only the field checks is modified, under Alerter.mu.
 type silences struct {
 	// plain is sorted by name. acknowledgements has the other silences, by the ID of their alert.
 	plain            []compiledSilence
@@ -75,7 +76,7 @@ func readSilences(view *store.View, now time.Time, old *silences) *silences {
 	return set
 }
 
-// isCurrent reports whether readSilences would return a set with the same matches. The set may be
+// isCurrent reports whether readSilences would return a set with the same silences. The set may be
 // nil.
 func (s *silences) isCurrent(view *store.View, now time.Time) bool {
 	if s == nil {
@@ -83,11 +84,6 @@ func (s *silences) isCurrent(view *store.View, now time.Time) bool {
 	}
 	for range view.Since(s.stored, store.Silences) {
 		return false
-	}
-	if len(s.plain) > 0 { // a check's labels may have changed
-		for range view.Since(s.checks, store.Checks) {
-			return false
-		}
 	}
 	return now.Before(s.firstEnd)
 }
@@ -197,6 +193,7 @@ func (a *Alerter) followSilencesLocked() {
 	}
 	view, now := a.deps.Cache.View(), a.deps.Clock.Read()
 	if a.silences.isCurrent(view, now.Wall) {
+		a.followChecksLocked(view)
 		return
 	}
 	next := readSilences(view, now.Wall, a.silences)
@@ -204,13 +201,38 @@ func (a *Alerter) followSilencesLocked() {
 		return
 	}
 	a.silences = next
-	a.unsettled = true
-	a.counts = nil
 	for _, r := range a.records {
-		a.noteAffectedLocked(r)
-		if m := a.matchLocked(r); !r.losesSilence(m) {
-			a.applyLocked(r, m)
+		a.rematchLocked(r)
+	}
+}
+
+// followChecksLocked matches the alerts of the changed checks again, because silences match the
+// labels that a check has now.
+func (a *Alerter) followChecksLocked(view *store.View) {
+	if a.silences == nil || len(a.silences.plain) == 0 || view.SameIn(a.silences.checks, store.Checks) {
+		return
+	}
+	changed := map[spec.ObjectName]bool{}
+	for key := range view.Since(a.silences.checks, store.Checks) {
+		changed[key.ObjectName()] = true
+	}
+	a.silences.checks = view.Only(store.Checks)
+	hasChanged := func(id verdict.TargetID) bool { return changed[id.Check] }
+	for key, r := range a.records {
+		if slices.ContainsFunc(rules.TargetsOf(key, r.Alert), hasChanged) {
+			a.rematchLocked(r)
 		}
+	}
+}
+
+func (a *Alerter) rematchLocked(r *record) {
+	r.match = nil
+	a.counts = nil
+	a.noteAffectedLocked(r)
+	if m := a.matchLocked(r); r.losesSilence(m) {
+		a.unsettled = true
+	} else {
+		a.applyLocked(r, m)
 	}
 }
 
