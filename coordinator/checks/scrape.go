@@ -2,11 +2,12 @@ package checks
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"io"
 	"net/http"
 	"strings"
+
+	"github.com/klauspost/compress/gzip"
 )
 
 // ServeHTTP serves /metrics/checks in Prometheus' text format. It sends the text only when it is
