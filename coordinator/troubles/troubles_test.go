@@ -115,9 +115,14 @@ func TestCrashLoopIsOneTroubleWithBoundedWritesAndSteadyStateHasNone(t *testing.
 		if n := f.commits.Load(); n != 0 {
 			t.Errorf("%d writes before any trouble", n)
 		}
-		for range 300 {
+		for i := range 300 {
 			f.exit(spec.PhaseRunning, 1)
 			f.recover()
+			// The record is written at whole seconds after the first exit. A report at the same
+			// moment would be seen minPause late.
+			if i == 0 {
+				time.Sleep(time.Second / 2)
+			}
 		}
 		time.Sleep(writeInterval)
 		if n := f.commits.Swap(0); n > writeBurst+61 {
