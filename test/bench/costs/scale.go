@@ -32,9 +32,22 @@ type Scale struct {
 // Name implements Benchmark.
 func (*Scale) Name() string { return "scale" }
 
+// span is the time in which a row counts costs.
+type span int
+
+const (
+	// inCommand is the time of a command. The runs take turns, because a command on a shared CPU
+	// would last longer, and so count more of the coordinator's periodic work.
+	inCommand span = iota
+	// inWindow is a window of fixed length. The CPUs are mostly idle then, so the runs can share
+	// them.
+	inWindow
+)
+
 // scaleRow is one measured piece of work.
 type scaleRow struct {
 	name string
+	span span
 	// title has %s for the size, and ends with the unit.
 	title string
 	// size is the number of objects in the work.
@@ -66,18 +79,18 @@ func scaleParts(n int) []scalePart {
 	}
 	return []scalePart{
 		{runsAtOnce: 1, rows: []scaleRow{
-			{"apply", "applying %s checks: coordinator, ms", n, nil, (*scaleCluster).measureApply},
-			{"table", "a table of %s checks: client, ms", n, withChecks(n), (*scaleCluster).measureTable},
-			{"yaml", "YAML of %s checks: client, MiB", n, withChecks(n), (*scaleCluster).measureYAML},
-			{"delete", "deleting %s checks: client and coordinator, ms", n / 5, withChecks(n), (*scaleCluster).measureDelete},
-			{"checks", "listing %s checks: coordinator, ms", 4 * n, withChecks(4 * n), listOf("checks", " Up ")},
-			{"targets", "listing %s targets: coordinator, ms", 4 * n, withChecks(4 * n), listOf("targets", " Up ")},
+			{"apply", inCommand, "applying %s checks: coordinator, ms", n, nil, (*scaleCluster).measureApply},
+			{"table", inCommand, "a table of %s checks: client, ms", n, withChecks(n), (*scaleCluster).measureTable},
+			{"yaml", inCommand, "YAML of %s checks: client, MiB", n, withChecks(n), (*scaleCluster).measureYAML},
+			{"delete", inCommand, "deleting %s checks: client and coordinator, ms", n / 5, withChecks(n), (*scaleCluster).measureDelete},
+			{"checks", inCommand, "listing %s checks: coordinator, ms", 4 * n, withChecks(4 * n), listOf("checks", " Up ")},
+			{"targets", inCommand, "listing %s targets: coordinator, ms", 4 * n, withChecks(4 * n), listOf("targets", " Up ")},
 		}},
 		{runsAtOnce: 3, rows: []scaleRow{
-			{"page", "one tab, %s targets: page, ms/s", n, allUp, (*scaleCluster).measureSteadyPage},
-			{"flap", "one tab, %s targets, and one flaps: page, ms/s", n, allUp, (*scaleCluster).measureFlappingPage},
-			{"down", "one watcher, %s targets Down: coordinator, ms/s", n, allDown, (*scaleCluster).measureOutage},
-			{"alerts", "listing %s alerts: coordinator, ms", n, allDown, listOf("alerts", "CheckDown")},
+			{"page", inWindow, "one tab, %s targets: page, ms/s", n, allUp, (*scaleCluster).measureSteadyPage},
+			{"flap", inWindow, "one tab, %s targets, and one flaps: page, ms/s", n, allUp, (*scaleCluster).measureFlappingPage},
+			{"down", inWindow, "one watcher, %s targets Down: coordinator, ms/s", n, allDown, (*scaleCluster).measureOutage},
+			{"alerts", inCommand, "listing %s alerts: coordinator, ms", n, allDown, listOf("alerts", "CheckDown")},
 		}},
 	}
 }
@@ -152,8 +165,14 @@ func (p scalePart) measure(ctx context.Context, s *session, clusters []*scaleClu
 			return err
 		}
 		for _, row := range p.rows {
-			if err := row.record(ctx, s, l, clusters); err != nil {
-				return err
+			atOnce := len(s.builds)
+			if row.span == inWindow {
+				atOnce = len(clusters)
+			}
+			for group := range slices.Chunk(clusters, atOnce) {
+				if err := row.record(ctx, s, l, group); err != nil {
+					return err
+				}
 			}
 		}
 		return nil
