@@ -79,7 +79,7 @@ func (a *action) run(hook context.Context) {
 	case pod.EnsureSandbox:
 		sandbox, err = a.ensureSandbox(ctx)
 	case pod.StartContainer:
-		err = r.starts.do(ctx, func() error {
+		err = r.containerStarts.do(ctx, func() error {
 			started, hint, err = a.start(ctx)
 			return err
 		})
@@ -151,7 +151,7 @@ func classifyFailure(err error) pod.Failure {
 	return pod.Other
 }
 
-// startSlots limits the sandboxes and containers that start at the same time. Its capacity is
+// startSlots limits the sandboxes or containers that start at the same time. Its capacity is
 // maxStarts.
 type startSlots chan struct{}
 
@@ -210,11 +210,12 @@ func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		a.event(spec.EventWarning, "LimitsNotEnforced", "%s is not enforced: the agent on this node cannot create cgroups", what)
 	}
-	// Call r.starts.do only after Lease.Slot, which may wait until the node's lease is renewed.
+	// Call r.sandboxStarts.do only after Lease.Slot, which may wait until the node's lease is
+	// renewed.
 	// Otherwise a waiting pod would count against the limit on concurrent starts, and delay other
 	// pods.
 	var sandbox container.Pod
-	err = r.starts.do(ctx, func() error {
+	err = r.sandboxStarts.do(ctx, func() error {
 		sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg)
 		return err
 	})

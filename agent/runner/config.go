@@ -56,7 +56,7 @@ const (
 	// callTimeout limits the time to create or remove a sandbox, or to start or stop a container.
 	// When a container is stopped, its grace period is added to the timeout.
 	callTimeout = 30 * time.Second
-	// maxStarts is the maximum number of sandboxes and containers that start at the same time.
+	// maxStarts is the maximum number of sandboxes, and of containers, that start at the same time.
 	maxStarts = 16
 	// slowStart is how long a starting sandbox or container counts toward maxStarts. Slow ones
 	// therefore cannot block the others.

@@ -34,6 +34,8 @@ type fixture struct {
 	fake        *containertest.Fake
 	// listTakes delays the return of Runtime.List, so that the runner receives an outdated list.
 	listTakes time.Duration
+	// sandboxTakes delays Runtime.EnsurePod.
+	sandboxTakes time.Duration
 	// failures counts the calls of Deps.Failed.
 	failures atomic.Int64
 	// polls counts the calls of Runtime.List and Deps.Space.
@@ -217,20 +219,25 @@ func (b *fixture) Publish(uid string, ports []spec.Port) error {
 	return nil
 }
 
-// slowLister is a fake runtime that delays its listings by listTakes.
-type slowLister struct {
+// slowRuntime is a fake runtime with the delays of a fixture.
+type slowRuntime struct {
 	*containertest.Fake
 	b *fixture
 }
 
-func (s slowLister) List(ctx context.Context) (container.List, error) {
+func (s slowRuntime) List(ctx context.Context) (container.List, error) {
 	s.b.polls.Add(1)
 	l, err := s.Fake.List(ctx)
 	time.Sleep(s.b.listTakes)
 	return l, err
 }
 
-func (s slowLister) StopPod(ctx context.Context, ref container.PodRef) error {
+func (s slowRuntime) EnsurePod(ctx context.Context, cfg container.PodConfig) (container.Pod, error) {
+	time.Sleep(s.b.sandboxTakes)
+	return s.Fake.EnsurePod(ctx, cfg)
+}
+
+func (s slowRuntime) StopPod(ctx context.Context, ref container.PodRef) error {
 	time.Sleep(s.b.listTakes / 2) // a List call can begin before the pod is gone, and end after it
 	return s.Fake.StopPod(ctx, ref)
 }
@@ -257,7 +264,7 @@ func (b *fixture) start() {
 	b.reports = runner.NewProbeReports()
 	deps := runner.Deps{
 		FlushShared:  b.flushShared,
-		ProbeReports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
+		ProbeReports: b.reports, Runtime: slowRuntime{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
 		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 		Space: b.space, CollectImages: func() bool { return b.disk.Load().collect() },
 	}

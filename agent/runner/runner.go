@@ -23,7 +23,9 @@ type Runner struct {
 
 	builder podconfig.Builder
 	state   stateDir
-	starts  startSlots
+	// After a failover, many pods arrive at once. In a common queue, each container would wait for
+	// the sandboxes of all these pods. So sandboxes and containers have separate queues.
+	sandboxStarts, containerStarts startSlots
 
 	// These channels wake volumeLoop and the two goroutines of claimLoop.
 	volumesChanged, localClaimsChanged, sharedClaimsChanged chan struct{}
@@ -187,7 +189,8 @@ type podEntry struct {
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
 		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
-		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
+		state: stateDir(cfg.StateDir), writeSlots: make(chan struct{}, maxWriters),
+		sandboxStarts: make(startSlots, maxStarts), containerStarts: make(startSlots, maxStarts),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
 		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
 		volumesChanged: make(chan struct{}, 1), localClaimsChanged: make(chan struct{}, 1), sharedClaimsChanged: make(chan struct{}, 1),

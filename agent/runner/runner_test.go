@@ -380,6 +380,24 @@ func TestStuckCallBlocksNoOtherPod(t *testing.T) {
 	})
 }
 
+func TestContainerDoesNotWaitForTheSandboxesOfOtherPods(t *testing.T) {
+	withFixture(t, func(t *testing.T, b *fixture) {
+		b.sandboxTakes = time.Second
+		var set []runner.Assignment
+		for i := range 40 { // more than twice maxStarts
+			set = append(set, fast(pod(fmt.Sprintf("moved%02d", i)), int64(i+1)))
+		}
+		b.fullSync(1, set...)
+		b.settle(b.sandboxTakes / 2)
+		for range 3 {
+			b.settle(b.sandboxTakes)
+			if running, sandboxes := len(b.running()), b.calls("EnsurePod"); running == 0 || running != sandboxes {
+				t.Errorf("%d containers run in %d sandboxes, want one in each", running, sandboxes)
+			}
+		}
+	})
+}
+
 func TestWaitingForLeaseBlocksNoOtherPod(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		b.slotTakes = time.Second
