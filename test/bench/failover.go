@@ -31,6 +31,7 @@ waits until its pods are Ready elsewhere, and restores it. The kinds of loss are
   hang   pause all these processes
   cut    disconnect the node; needs root, because each server then runs in separate namespaces
   power  disconnect the node and kill all its processes; needs root too
+  full   like power, but the node has 110 more pods, which write once and then sleep; they all move to one other node
 
 Times count from the loss until the API shows the node as not Ready (shown), the new binding (bound) and the pod as
 Ready (ready), and until the new instance writes (started). The pods have no readiness probe, so ready may come first.
@@ -51,7 +52,7 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", failover.MaxPods))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", failover.MaxRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
-		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut and power only as root)")
+		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut, power and full only as root)")
 	f.BoolVar(&cfg.BlockUDP, "block-udp", false, "drop UDP between the machines, except the tunnel (needs the kind cut or power)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	f.StringVar(&cfg.Muster, "muster", "bin/muster", "path of the muster binary")

@@ -25,7 +25,7 @@ const (
 	clientsNode = "node-1"
 	// The servers move together between two nodes, which lose power in turn. Only these nodes have
 	// serversLabel.
-	firstServersNode, secondServersNode = "node-2", "node-3"
+	firstNode, secondNode = "node-2", "node-3"
 
 	serversLabel = "servers"
 	serverPort   = 8080
@@ -65,10 +65,10 @@ func RunServer(ctx context.Context, dir, uid, epoch string) error {
 	return nil
 }
 
-// startServersAndClients starts one server of each failover class on firstServersNode, and their
+// startServersAndClients starts one server of each failover class on firstNode, and their
 // clients on clientsNode.
 func (f *failover) startServersAndClients(ctx context.Context) error {
-	if err := f.allowServersOn(ctx, firstServersNode); err != nil {
+	if err := f.labelNode(ctx, firstNode, serversLabel); err != nil {
 		return err
 	}
 	addresses := map[string]string{}
@@ -79,11 +79,11 @@ func (f *failover) startServersAndClients(ctx context.Context) error {
 		}
 		addresses[class] = address
 	}
-	f.podsPerClass++
+	f.wantPods += len(addresses)
 	if err := f.waitReady(ctx); err != nil {
 		return err
 	}
-	if err := f.allowServersOn(ctx, secondServersNode); err != nil {
+	if err := f.labelNode(ctx, secondNode, serversLabel); err != nil {
 		return err
 	}
 	var all []outage.Client
@@ -100,8 +100,9 @@ func (f *failover) startServersAndClients(ctx context.Context) error {
 	return f.createPod(ctx, spec.Meta{Namespace: "default", Name: clientsPod}, pod)
 }
 
-func (f *failover) allowServersOn(ctx context.Context, node string) error {
-	labels := map[string]string{serversLabel: "true"}
+// labelNode sets a label of a node to "true".
+func (f *failover) labelNode(ctx context.Context, node, label string) error {
+	labels := map[string]string{label: "true"}
 	f.mu.Lock()
 	maps.Copy(labels, f.nodes[node].GetMeta().GetLabels())
 	f.mu.Unlock()
@@ -134,16 +135,16 @@ func (f *failover) createServer(ctx context.Context, class string) (string, erro
 	return net.JoinHostPort(created.GetService().GetSpec().GetClusterIp(), strconv.Itoa(serverPort)), nil
 }
 
-// serversNode returns the node that runs the servers now.
-func (f *failover) serversNode() string {
+// nodeOf returns the node of a pod whose name has the prefix, or "" if there is no such pod.
+func (f *failover) nodeOf(prefix string) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, p := range f.pods {
-		if p.name == serverName(ClassFenced) && p.node == secondServersNode {
-			return secondServersNode
+		if strings.HasPrefix(p.name, prefix) {
+			return p.node
 		}
 	}
-	return firstServersNode
+	return ""
 }
 
 // waitForClients waits until each client gets a new answer.

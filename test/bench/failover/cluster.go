@@ -90,7 +90,7 @@ type message struct {
 
 // needsHosts reports whether any of the faults requires a network namespace per node.
 func needsHosts(kinds []string) bool {
-	return slices.Contains(kinds, LossCut) || slices.Contains(kinds, LossPower)
+	return slices.Contains(kinds, LossCut) || slices.Contains(kinds, LossPower) || slices.Contains(kinds, LossFull)
 }
 
 // RunCluster implements the child process that runs the cluster and injects faults. When the test
@@ -157,9 +157,8 @@ type failover struct {
 	machines Machines
 	send     func(message) error
 	conn     *grpc.ClientConn
-	// podsPerClass is the number of pods that the test has created in each of the failover classes
-	// "fast" and "fenced".
-	podsPerClass int
+	// wantPods is the number of pods with a journal that the test has created.
+	wantPods int
 	// seen is the log of the clients. It is nil until the first power loss.
 	seen *outage.Log
 
@@ -220,7 +219,7 @@ func (f *failover) measure(ctx context.Context) error {
 		if err := f.createPods(ctx, first, n); err != nil {
 			return err
 		}
-		f.podsPerClass = n
+		f.wantPods = 2 * n
 		if err := f.waitReady(ctx); err != nil {
 			return err
 		}
@@ -229,6 +228,11 @@ func (f *failover) measure(ctx context.Context) error {
 	for i, kind := range schedule(f.job.Kinds, f.job.Rounds) {
 		if kind == LossPower && f.seen == nil {
 			if err := f.startServersAndClients(ctx); err != nil {
+				return err
+			}
+		}
+		if kind == LossFull && f.nodeOf(sleepers) == "" {
+			if err := f.startSleepers(ctx); err != nil {
 				return err
 			}
 		}
@@ -243,18 +247,13 @@ func (f *failover) measure(ctx context.Context) error {
 	return nil
 }
 
-// schedule returns the fault of each round. The power losses come last, because the other faults
-// could hit the clients' node.
+// schedule returns the fault of each round. The power losses come after the other faults, which
+// could hit the clients' node. The full node comes last, because its pods stay.
 func schedule(kinds []string, rounds int) []string {
-	var others, power []string
-	for _, kind := range slices.Repeat(kinds, rounds) {
-		if kind == LossPower {
-			power = append(power, kind)
-		} else {
-			others = append(others, kind)
-		}
-	}
-	return append(others, power...)
+	phase := map[string]int{LossPower: 1, LossFull: 2}
+	all := slices.Repeat(kinds, rounds)
+	slices.SortStableFunc(all, func(a, b string) int { return cmp.Compare(phase[a], phase[b]) })
+	return all
 }
 
 // podSpec returns the spec that all pods of the test share.
@@ -278,15 +277,8 @@ func (f *failover) podSpec() spec.PodSpec {
 // createPods adds pods until the failover classes "fast" and "fenced" have n pods each. The
 // argument first is the number of pods that each class already has.
 func (f *failover) createPods(ctx context.Context, first, n int) error {
-	labels := map[string]string{"app": "fast"}
-	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
-		Meta: spec.Meta{Namespace: "default", Name: "fast"},
-		Spec: spec.DeploymentSpec{
-			Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()},
-		},
-	})}
-	if _, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, request); err != nil {
-		return fmt.Errorf("create a Deployment: %w", err)
+	if err := f.deploy(ctx, "fast", n, f.podSpec()); err != nil {
+		return err
 	}
 	fenced := map[string]string{spec.AnnotationFailover: string(spec.Fenced)} // the nodes share the hostPath
 	for i := first; i < n; i++ {
@@ -294,6 +286,21 @@ func (f *failover) createPods(ctx context.Context, first, n int) error {
 		if err := f.createPod(ctx, meta, f.podSpec()); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// deploy creates or updates a Deployment with n replicas.
+func (f *failover) deploy(ctx context.Context, name string, n int, pod spec.PodSpec) error {
+	labels := map[string]string{"app": name}
+	request := &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
+		Meta: spec.Meta{Namespace: "default", Name: name},
+		Spec: spec.DeploymentSpec{
+			Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: pod},
+		},
+	})}
+	if _, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, request); err != nil {
+		return fmt.Errorf("create a Deployment: %w", err)
 	}
 	return nil
 }
@@ -391,9 +398,8 @@ func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string
 	}
 }
 
-// waitReady waits until all nodes are Ready. It also waits for f.podsPerClass Ready pods in each of
-// the failover classes "fast" and "fenced". Every pod must have shown that it is running, by
-// writing to its journal file.
+// waitReady waits until all nodes and f.wantPods pods are Ready. Every pod must have shown that it
+// is running, by writing to its journal file.
 func (f *failover) waitReady(ctx context.Context) error {
 	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
 		var pending []string
@@ -411,7 +417,7 @@ func (f *failover) waitReady(ctx context.Context) error {
 		if ready < f.job.Agents {
 			pending = append(pending, fmt.Sprintf("%d of %d nodes are Ready", ready, f.job.Agents))
 		}
-		if len(f.pods) != 2*f.podsPerClass {
+		if len(f.pods) != f.wantPods {
 			pending = append(pending, fmt.Sprintf("there are %d pods", len(f.pods)))
 		}
 		for _, p := range f.pods {
@@ -478,11 +484,14 @@ func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 // round injects a fault into one node, measures how its pods move, and then restores the node.
 func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) (*Loss, error) {
 	node := f.pickVictim(r)
-	if kind == LossPower {
+	switch kind {
+	case LossPower:
 		if err := f.waitForClients(ctx); err != nil {
 			return nil, err
 		}
-		node = f.serversNode()
+		node = f.nodeOf(serverName(ClassFenced))
+	case LossFull:
+		node = f.nodeOf(sleepers)
 	}
 	// Agents renew their lease every second. Inject the fault at a random point between two
 	// renewals.
@@ -505,7 +514,6 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		defer f.mu.Unlock()
 		for _, p := range f.pods {
 			if p.node == node {
-				p.journal.firstEntries = nil
 				moves = append(moves, &moving{watchedPod: p, was: p.epoch, doubled: len(p.journal.overlapping)})
 			}
 		}
@@ -520,7 +528,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		inject, undo = f.machines.Hang, f.machines.Wake
 	case LossCut:
 		inject, undo = f.machines.Cut, f.machines.Heal
-	case LossPower:
+	case LossPower, LossFull:
 		inject = f.machines.PowerOff
 	}
 	restore, err := f.speedUpWrites(node)
@@ -538,16 +546,15 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	err = f.waitFor(ctx, moveTimeout, "the pods of "+node+" run elsewhere", func() (string, error) {
 		var pending []string
 		for _, m := range moves {
-			if err := m.journal.read(); err != nil {
-				return "", err
-			}
-			for _, b := range m.journal.firstEntries {
-				if b.epoch > m.was && m.started == 0 {
-					m.started = b.at
+			// Reading each journal in each poll would take CPU time from the pods that start.
+			hasMoved := m.epoch != m.was && m.ready
+			if hasMoved && m.started == 0 {
+				if err := m.journal.read(); err != nil {
+					return "", err
 				}
+				m.started = m.journal.startAfter(m.was)
 			}
-			m.journal.firstEntries = nil
-			if m.epoch == m.was || m.started == 0 || !m.ready {
+			if !hasMoved || m.started == 0 {
 				pending = append(pending, m.name)
 			}
 		}

@@ -11,8 +11,8 @@
 // The child process removes the cluster when its standard input closes, so "kill -9" of the command
 // leaves nothing behind. A parent-death signal would not be enough: it would stop the agents, but
 // pods are designed to outlive them.
-// The faults "cut" and "power" need network namespaces, and therefore root. Power losses also
-// measure the outage of clients (clients.go).
+// The faults "cut", "power" and "full" need network namespaces, and therefore root. Power losses
+// also measure the outage of clients (clients.go).
 package failover
 
 import (
@@ -38,9 +38,9 @@ const (
 	MaxRounds = 100
 )
 
-// LossKinds lists the faults that a failover test can inject. LossCut and LossPower require network
-// namespaces; see simhost.CheckSupport.
-var LossKinds = []string{LossKill, LossHang, LossCut, LossPower}
+// LossKinds lists the faults that a failover test can inject. LossCut, LossPower and LossFull
+// require network namespaces; see simhost.CheckSupport.
+var LossKinds = []string{LossKill, LossHang, LossCut, LossPower, LossFull}
 
 // Config configures a Test.
 type Config struct {
@@ -89,7 +89,7 @@ func (c *Config) check() error {
 		return fmt.Errorf("kinds %s: needs a network namespace per node: %w", strings.Join(c.Kinds, ","), impossible)
 	case impossible != nil && len(c.Kinds) == 0:
 		c.Kinds = []string{LossKill, LossHang}
-		c.leftOut = fmt.Sprintf("the faults %s and %s, and the client's outage: %v", LossCut, LossPower, impossible)
+		c.leftOut = fmt.Sprintf("the faults %s, %s and %s, and the client's outage: %v", LossCut, LossPower, LossFull, impossible)
 	case len(c.Kinds) == 0:
 		c.Kinds = LossKinds
 	}

@@ -124,7 +124,7 @@ func TestDefaultFaultsDependOnPrivileges(t *testing.T) {
 		t.Errorf("%v, kinds %v, simhost.CheckSupport: %v", problem, all.Kinds, err)
 	}
 	notes := (&Result{LeftOut: all.leftOut}).Notes()
-	if strings.Contains(notes, "left out: the faults cut and power, and the client's outage") != (err != nil) {
+	if strings.Contains(notes, "left out: the faults cut, power and full, and the client's outage") != (err != nil) {
 		t.Errorf("simhost.CheckSupport: %v, notes: %s", err, notes)
 	}
 	cfg.Kinds = []string{LossCut}

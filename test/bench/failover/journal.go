@@ -2,6 +2,7 @@ package failover
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -73,8 +74,7 @@ type overlapDetector struct {
 	last        journalEntry
 	seen        map[uint64]bool
 	overlapping map[uint64]bool
-	// firstEntries contains each instance's first journal entry. The caller clears the slice after
-	// reading it.
+	// firstEntries contains each instance's first journal entry.
 	firstEntries []journalEntry
 }
 
@@ -97,6 +97,16 @@ func (w *overlapDetector) add(l journalEntry) {
 	if l.epoch >= w.last.epoch && !w.overlapping[l.instance] {
 		w.last = l
 	}
+}
+
+// startAfter returns when the first instance with a higher epoch has started, or 0 if none has.
+func (w *overlapDetector) startAfter(epoch int64) time.Duration {
+	for _, first := range w.firstEntries {
+		if first.epoch > epoch {
+			return first.at
+		}
+	}
+	return 0
 }
 
 // journal incrementally reads the file to which a test pod appends lines while it runs. All
@@ -127,6 +137,7 @@ func (j *journal) read() error {
 			if _, err := fmt.Sscanln(string(line), &e.epoch, &e.instance, &e.at); err != nil {
 				return fmt.Errorf("read %s: line %q: %w", j.path, line, err)
 			}
+			e.at = cmp.Or(e.at, outage.Now()) // a sleeper has no clock
 			j.add(e)
 		}
 		j.offset += int64(end)

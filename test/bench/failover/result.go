@@ -18,6 +18,8 @@ const (
 	LossHang  = "hang"
 	LossCut   = "cut"
 	LossPower = "power"
+	// LossFull is a power loss of a node with FullNodePods further pods.
+	LossFull = "full"
 
 	ClassFast   = "fast"
 	ClassFenced = "fenced"
@@ -234,6 +236,9 @@ func (r *Result) Notes() string {
 	}
 	fmt.Fprintf(&b, "times are since the fault; %d agents %s, %d pods per class, %d rounds per fault, lease %gs, seed %d\n",
 		r.Agents, where, r.Pods, r.Rounds, r.Lease, r.Seed)
+	if len(r.timesUntilLost(LossFull)) > 0 {
+		fmt.Fprintf(&b, "%s is a power loss of a node with %d more pods, which all move to one other node\n", LossFull, FullNodePods)
+	}
 	fmt.Fprintf(&b, "concurrent instances: %d of fenced pods (must be 0), %d of fast pods (allowed)\n", r.Doubled, r.Overlapped)
 	for _, kind := range LossKinds {
 		if lost := r.timesUntilLost(kind); len(lost) > 0 {
