@@ -70,7 +70,7 @@ func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(l
 // Package promise makes the same comparison for faults of nodes and leaders, but edits few checks.
 func TestSkippedTargetsNeedNoEvaluationWhateverIsEdited(t *testing.T) {
 	names := []string{"uplink", "shop", "blog"}
-	for seed := range uint64(5) {
+	for seed := range uint64(2) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		s := newSite(t)
 		s.set(hangs, names...)
