@@ -41,6 +41,9 @@ func (a *API) checks() *resource {
 func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
 	return func(_ *store.View, object spec.Object) kind.Message {
 		c := object.(*check.Check)
+		if since == 0 {
+			return wire.CheckToProto(c, new(a.deps.Checks.Status(c)))
+		}
 		targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *check.TargetStatus) bool { return g.CheckUID != c.UID })
 		for _, target := range targets {
 			a.setUptime(target, since)

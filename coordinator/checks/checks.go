@@ -48,6 +48,10 @@ import (
 // together, the pause lets one reaction handle them all.
 const syncPause = 50 * time.Millisecond
 
+// sectionsPerLock limits the work of Status while votes wait, to about 1,000 targets or 2 ms. A
+// check with eachNode can have a hundred times as many.
+const sectionsPerLock = 32
+
 // Deps are the components that Checks uses.
 type Deps struct {
 	Store store.Store
@@ -244,9 +248,32 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 
 // Targets returns the current state of a check's targets, sorted by node and URL. It is empty if
 // the check does not exist.
-func (c *Checks) Targets(name spec.ObjectName) (targets []*check.TargetStatus) {
-	c.Do(func(table *verdict.Table, now time.Time) { targets = table.Targets(name, now) })
-	return targets
+func (c *Checks) Targets(name spec.ObjectName) []*check.TargetStatus {
+	ids := c.IDs(ordered.Range{Prefix: ordered.Key(name.Namespace, name.Name)})
+	return ordered.Values(Read(c, ids, func(table *verdict.Table, id verdict.TargetID, now time.Time) (*check.TargetStatus, bool) {
+		target := table.Target(id, now)
+		return target, target != nil
+	}))
+}
+
+// Status returns the status of a check; see verdict.Table.SummaryOf. It is zero if the check was
+// deleted, even if a new one has its name.
+func (c *Checks) Status(chk *check.Check) check.Status {
+	var sections []*verdict.Section
+	c.Do(func(table *verdict.Table, _ time.Time) {
+		if current := table.Check(chk.Key()); current != nil && current.UID == chk.UID {
+			sections = table.Sections(chk.Key())
+		}
+	})
+	var sum verdict.Summary
+	for batch := range slices.Chunk(sections, sectionsPerLock) {
+		c.Do(func(table *verdict.Table, now time.Time) {
+			for _, section := range batch {
+				sum.Add(table.SummaryOf(section, now))
+			}
+		})
+	}
+	return sum.Status()
 }
 
 // Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic. See

@@ -190,7 +190,7 @@ func TestVoteSeesAWindowThatOpensBetweenTwoTicks(t *testing.T) {
 		f.announce("work", check.NoticeSpec{StartTime: opens, EndTime: opens.Add(time.Hour)})
 		f.sleep(time.Until(opens))
 		f.doFor(&stream{node: "n1"}, func(table *verdict.Table, now time.Time) {
-			if !table.Targets(shop, now)[0].Paused {
+			if !table.Target(table.Find(verdict.TargetID{Check: shop})[0], now).Paused {
 				t.Error("the check is not paused")
 			}
 		})

@@ -21,7 +21,8 @@ var unmoved = []string{
 	// These are in steady time.
 	"Table.Series", "TargetRecord.SlotTime", "Position.SlotTime",
 	// These are set again before they are read, or are never read.
-	"Table.deadlines", "checkState.attempts", "Table.recentStep", "Table.pathVotes", "Table.traceRequests", "recentAttempt.rest",
+	"Table.deadlines", "checkState.attempts", "Section.summary", "Section.summarized",
+	"Table.recentStep", "Table.pathVotes", "Table.traceRequests", "recentAttempt.rest",
 }
 
 // timeWalker visits all times that a value reaches, also in unexported fields.

@@ -43,5 +43,5 @@
 //
 // changes.go collects the work for the caller. read.go describes targets for the API, and
 // reports.go for package report. facts.go, dependencies.go, runs.go and warnings.go describe them
-// for the alert rules.
+// for the alert rules. summary.go and sections.go give a check its status.
 package verdict

@@ -82,6 +82,7 @@ func (t *Table) evaluate(now time.Time, targets ...*targetState) {
 	}
 	for _, target := range targets {
 		t.recount(target)
+		target.section.summary = nil
 	}
 }
 

@@ -137,7 +137,7 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 		}
 		targets = append(targets, target)
 	}
-	c.targets = targets
+	c.setTargets(targets)
 
 	needs := voters.RequirementsOf(c.Check)
 	for _, target := range c.targets {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -59,10 +58,14 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	if target == nil {
 		return nil
 	}
+	return t.statusOf(target, now)
+}
+
+func (t *Table) statusOf(target *targetState, now time.Time) *check.TargetStatus {
 	state := target.current()
 	recent := target.past.Recent(t.calendar, now)
 	result := &check.TargetStatus{
-		Check: id.Check, CheckUID: target.check.UID, Target: target.url, Node: target.node,
+		Check: target.check.Key(), CheckUID: target.check.UID, Target: target.url, Node: target.node,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.past.ShownSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
 		Uptime: recent.Uptime(), UptimeStart: recent.Start, Measured: recent.Measured,
@@ -118,14 +121,6 @@ func (t *targetState) latestEvidence(verdict check.Verdict) (latest *check.Attem
 		}
 	}
 	return latest
-}
-
-// Targets returns the current state of a check's targets, sorted by node and URL.
-func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.TargetStatus) {
-	for _, target := range t.targetsOf(name) {
-		targets = append(targets, t.Target(target.id(), now))
-	}
-	return targets
 }
 
 // Record returns what must be stored about a target, in steady time, or nil if it does not exist.
@@ -219,88 +214,6 @@ func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
 	}
 	trim()
 	return results
-}
-
-// Summarize returns the status of a check with these targets. Targets that are scaled in decide
-// its verdict only if it has no others.
-func Summarize(targets []*check.TargetStatus) (status check.Status) {
-	bestToWorst := []check.Verdict{check.Up, check.Unknown, check.Warning, check.Down}
-	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
-	var oldest time.Time
-	// The measured times of 100,000 targets would overflow a time.Duration.
-	var uptimeSum, measured, measuredSeconds float64
-	observes := func(target *check.TargetStatus) bool {
-		return target.Reason != check.ReasonNoNodes || target.Message != scalein.TargetMessage
-	}
-	allScaledIn := !slices.ContainsFunc(targets, observes)
-	for i, target := range targets {
-		decides := allScaledIn || observes(target)
-		rank := slices.Index(bestToWorst, target.Verdict)
-		*counts[rank]++
-		if decides && rank > slices.Index(bestToWorst, status.Verdict) {
-			status.Verdict, status.Since = target.Verdict, target.Since
-			oldest = target.Since
-		}
-		if decides && target.Verdict == status.Verdict {
-			status.Since = spec.Later(status.Since, target.Since)
-			if !target.Since.After(oldest) {
-				status.Reason, status.Message, status.Target = target.Reason, target.Message, target.Target
-				status.Node = target.Node
-				oldest = target.Since
-			}
-		}
-		if target.Uptime != nil {
-			uptimeSum += *target.Uptime
-			measured++
-			status.Uptime = new(uptimeSum / measured)
-		}
-		if i == 0 || target.UptimeStart.Before(status.UptimeStart) {
-			status.UptimeStart = target.UptimeStart
-		}
-		measuredSeconds += target.Measured.Seconds()
-		longerDown := status.Downtime != nil && target.Downtime != nil && *target.Downtime > *status.Downtime
-		if status.Downtime == nil || longerDown {
-			status.Downtime = target.Downtime
-		}
-		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
-		if i == 0 || target.PausedUntil.Before(status.PausedUntil) {
-			status.PausedUntil, status.PausedBy = target.PausedUntil, target.PausedBy
-		}
-		addVotes(&status, target.Votes)
-		if target.Last != nil && check.HandlerOf(target.Target) == check.HandlerPush {
-			status.Duration = target.Last.Duration
-		}
-	}
-	// The status has the highest share of failures. A message that counts failures must agree with
-	// it.
-	hasThatShare := func(t *check.TargetStatus) bool {
-		return t.Reason == check.ReasonFlaky && t.FailureRatio == status.FailureRatio
-	}
-	if i := slices.IndexFunc(targets, hasThatShare); i >= 0 && status.Reason == check.ReasonFlaky {
-		status.Message = targets[i].Message
-		status.Target, status.Node = targets[i].Target, targets[i].Node
-	}
-	status.Measured = time.Duration(measuredSeconds / max(1, measured) * float64(time.Second))
-	status.Duration /= time.Duration(max(1, status.PassingVotes))
-	return status
-}
-
-func addVotes(status *check.Status, votes []check.NodeVote) {
-	for _, vote := range votes {
-		status.Votes++
-		if vote.Vote == check.VoteMissing {
-			continue
-		}
-		if vote.Vote != check.VoteFail {
-			status.PassingVotes++
-			status.Duration += vote.Cause.Duration
-		}
-		expiry := vote.Cause.CertificateExpiry
-		isEarliest := status.CertificateExpiry.IsZero() || expiry.Before(status.CertificateExpiry)
-		if !expiry.IsZero() && isEarliest {
-			status.CertificateExpiry = expiry
-		}
-	}
 }
 
 // Verdicts returns the number of targets with each verdict.

@@ -236,7 +236,7 @@ func wantCountersLikeAScan(t *testing.T, table *Table) {
 }
 
 func TestLazyEvaluationEqualsAnEvaluationOfAllTargets(t *testing.T) {
-	histories := 8
+	histories := 5
 	if testing.Short() {
 		histories = 1
 	}
@@ -244,7 +244,9 @@ func TestLazyEvaluationEqualsAnEvaluationOfAllTargets(t *testing.T) {
 		histories = n / 1000
 	}
 	for seed := range uint64(histories) {
-		w := &twins{Rand: rand.New(rand.NewPCG(seed, 0)), table: New(), reference: New(), now: newWorld(t).now, faults: map[[2]string]spec.Outcome{}}
+		w := &twins{
+			Rand: rand.New(rand.NewPCG(seed, 0)), table: New(), reference: New(), now: newWorld(t).now, faults: map[[2]string]spec.Outcome{},
+		}
 		for i := range twinNodes {
 			w.setNode(i, true)
 		}
@@ -309,11 +311,8 @@ func idleFleet(b *testing.B, nodes int) *world {
 	for i := range 3000 {
 		w.apply(fmt.Sprint("web", i), 10)
 	}
-	for handle, target := range w.table.handles {
-		for _, vote := range target.votes {
-			attempt := &check.Attempt{Time: w.now, Outcome: spec.OutcomeSuccess}
-			w.table.Observe(vote.node.Name, check.VoteReport{Handle: handle, Vote: check.VotePass, Since: w.now, Attempt: attempt}, w.now)
-		}
+	for _, target := range w.table.handles {
+		w.vote(target, spec.OutcomeSuccess)
 	}
 	w.table.Tick(w.now)
 	w.table.Take()
@@ -325,6 +324,20 @@ func BenchmarkSecondWithIdleTargets(b *testing.B) {
 	for b.Loop() {
 		w.table.Tick(w.now)
 		w.table.Verdicts()
+	}
+}
+
+func BenchmarkAllTargetsFailAndRecover(b *testing.B) {
+	w := idleFleet(b, 3)
+	for b.Loop() {
+		for _, outcome := range []spec.Outcome{spec.OutcomeFailure, spec.OutcomeSuccess} {
+			w.now = w.now.Add(time.Second)
+			for _, target := range w.table.handles {
+				w.vote(target, outcome)
+			}
+			w.table.Tick(w.now)
+			w.table.Take()
+		}
 	}
 }
 

@@ -102,6 +102,7 @@ type checkState struct {
 	pausedUntil time.Time
 	absence     absence
 	targets     []*targetState // sorted by compareTargets
+	sections    []*Section
 	poolKey     string
 	// pool is nil for a check with eachNode.
 	pool *voters.Pool
@@ -198,7 +199,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		t.removePush(target)
 	}
 	targetsBefore := len(check.targets)
-	check.targets = nil
+	var targets []*targetState
 	for _, id := range targetIDs(update, nodes) {
 		target := removed[id]
 		if target == nil {
@@ -214,9 +215,10 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		if outdated || target.handle == 0 {
 			t.renewHandle(target)
 		}
-		check.targets = append(check.targets, target)
+		targets = append(targets, target)
 		t.publish(target) // the check's labels may have changed
 	}
+	check.setTargets(targets)
 	for _, target := range removed {
 		if successor := t.target(TargetID{update.Key(), successors[target.url], target.node}); successor != nil {
 			t.inheritHistory(successor, target, now)

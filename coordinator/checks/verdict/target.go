@@ -35,6 +35,7 @@ func (id TargetID) Selects(other TargetID) bool {
 // targetState is one target with its votes and its history.
 type targetState struct {
 	check     *checkState
+	section   *Section
 	url, host string
 	hash      uint64
 	handle    uint64

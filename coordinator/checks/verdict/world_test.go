@@ -308,6 +308,14 @@ func (w *world) target(check string, i int) *check.TargetStatus {
 	return w.table.Target(idOf(check, i), w.now)
 }
 
+// Targets returns the current state of all targets of a check.
+func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.TargetStatus) {
+	for _, target := range t.targetsOf(name) {
+		targets = append(targets, t.statusOf(target, now))
+	}
+	return targets
+}
+
 // want fails unless a check's first target has the verdict and reason.
 func (w *world) want(check string, verdict check.Verdict, reason check.Reason) *check.TargetStatus {
 	w.t.Helper()
