@@ -199,11 +199,14 @@ func (c *Checks) Run(ctx context.Context) error {
 		c.Do(func(table *verdict.Table, now time.Time) {
 			if tickDue {
 				table.Await(c.deps.Returning, now)
-				table.Tick(now)
+				table.BeginTick(now)
+				tickDue = table.ContinueTick(now)
 				c.pruneArchiveLocked()
 			}
 		})
-		tickDue = false
+		for tickDue {
+			c.Do(func(table *verdict.Table, now time.Time) { tickDue = table.ContinueTick(now) })
+		}
 		select {
 		case <-ctx.Done():
 		case <-changed:

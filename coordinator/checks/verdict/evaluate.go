@@ -1,12 +1,16 @@
 package verdict
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/deadline"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
+
+// tickBatch limits the evaluations in one call of ContinueTick, to about 10 ms.
+const tickBatch = 1000
 
 // Observe applies a node's report and returns its target. It reports false and does nothing if the
 // node does not probe that target.
@@ -60,18 +64,38 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 // and decides which nodes are suspect (seem to have a broken network). Call it about once per
 // second.
 func (t *Table) Tick(now time.Time) {
+	t.BeginTick(now)
+	for more := true; more; {
+		more = t.ContinueTick(now)
+	}
+}
+
+// BeginTick and ContinueTick are the parts of Tick. All targets may be due at once, so the caller
+// may release its lock and call other methods between them.
+func (t *Table) BeginTick(now time.Time) {
 	t.tickPairs()
 	t.Reassign(now)
 	t.Series.Tick(now)
-	due := t.takeDue(now)
+	t.due = t.takeDue(now)
 	t.ticked = now.Round(0)
-	t.evaluate(now, due...)
-	for _, target := range due {
+}
+
+// ContinueTick evaluates up to 1,000 due targets, and reports whether it must be called again.
+func (t *Table) ContinueTick(now time.Time) (more bool) {
+	size := min(len(t.due), tickBatch)
+	batch := slices.DeleteFunc(t.due[:size], t.isRemoved)
+	t.due = t.due[size:]
+	t.evaluate(now, batch...)
+	for _, target := range batch {
 		t.publishStart(target, now)
+	}
+	if len(t.due) > 0 {
+		return true
 	}
 	t.judgeNodes(now)
 	t.dropQueryFailures()
 	t.Reassign(now)
+	return false
 }
 
 // evaluate brings the verdicts of targets up to date. It updates the counters last, so a verdict

@@ -24,11 +24,13 @@ import (
 // wake makes the next Tick evaluate the targets. It ignores removed ones.
 func (t *Table) wake(targets ...*targetState) {
 	for _, target := range targets {
-		if t.handles[target.handle] == target {
+		if !t.isRemoved(target) {
 			t.awake[target] = true
 		}
 	}
 }
+
+func (t *Table) isRemoved(target *targetState) bool { return t.handles[target.handle] != target }
 
 // WakeAll makes the next Tick evaluate all targets. The Table notices all changes by itself, so
 // that changes no result. Simulations use it to prove that.

@@ -305,6 +305,27 @@ func TestTickEvaluatesNoTargetInALastingState(t *testing.T) {
 	}
 }
 
+func TestTickWithManyDueTargetsLetsOtherCallsIn(t *testing.T) {
+	w := newWorld(t, "a")
+	w.apply("web", tickBatch)
+	w.apply("deleted", 5)
+	w.apply("shop", 5)
+	for _, target := range w.table.handles {
+		w.vote(target, spec.OutcomeSuccess)
+	}
+	w.setReady("n1", false)
+	w.table.Tick(w.now)
+	w.now = w.now.Add(Grace)
+	w.table.BeginTick(w.now)
+	if more := w.table.ContinueTick(w.now); !more || w.table.Verdicts()["Unknown"] != tickBatch {
+		t.Fatalf("after one batch: %v, more: %t", w.table.Verdicts(), more)
+	}
+	w.table.RemoveCheck(idOf("deleted", 0).Check, w.now)
+	if more := w.table.ContinueTick(w.now); more || w.table.Verdicts()["Unknown"] != tickBatch+5 {
+		t.Fatalf("after two batches: %v, more: %t", w.table.Verdicts(), more)
+	}
+}
+
 // idleFleet returns a table with 30,000 idle targets in checks of ten.
 func idleFleet(b *testing.B, nodes int) *world {
 	w := newWorld(b, make([]string, nodes)...)

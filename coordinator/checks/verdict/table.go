@@ -64,6 +64,8 @@ type Table struct {
 	// awake has the targets that the next Tick evaluates; see schedule.go.
 	awake     map[*targetState]bool
 	deadlines deadline.Queue[*targetState]
+	// due has the targets that the current Tick has yet to evaluate.
+	due []*targetState
 	// verdicts counts the targets; see counts.go.
 	verdicts map[check.Verdict]int
 	// mixedQueries has the checks for the next dropQueryFailures.
