@@ -193,7 +193,7 @@ func targetParts(t *target, since time.Duration, clock func() time.Time) parts {
 	}
 }
 
-func nodeParts(n *node) parts {
+func nodeParts(n *node, pods []*pod) parts {
 	needs := parts{
 		"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: n.Title}),
 		"NodeDiagnosis": func(ctx context.Context, c *client.Client, d *details) error {
@@ -202,7 +202,7 @@ func nodeParts(n *node) parts {
 			return err
 		},
 	}
-	if len(n.Bound) > 0 {
+	if len(pods) > 0 {
 		needs["Probes"] = probesOf(&musterv1.ProbeFilter{Node: n.Title})
 	}
 	return needs

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -58,7 +57,7 @@ func (v *view) FormOf(id string) *form {
 // Deletable returns the check of a target if the view offers to delete it, or else nil. Other
 // checks than those of responders may come from manifests, so the page leaves them alone.
 func (v *view) Deletable(t *target) *musterv1.Check {
-	c := v.All.checks[key(t.GetNamespace(), t.GetCheck(), "")]
+	c := v.All.checks.Get(key(t.GetNamespace(), t.GetCheck(), ""))
 	if !v.Visitor.CanAct || c.GetResponder() == "" {
 		return nil
 	}
@@ -105,7 +104,7 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request, path, token, user s
 	// An attempt may take longer than the server allows for a response. The call fails only for a
 	// writer without deadlines.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(action.Timeout + sendTime))
-	request := action.Request{Fields: r.PostForm, User: user, Checks: maps.Values(checks)}
+	request := action.Request{Fields: r.PostForm, User: user, Checks: checks.Values("")}
 	outcome, change := action.Do(client.WithToken(r.Context(), token), s.visitors, request)
 	if change == nil {
 		return &form{Form: *outcome}
@@ -127,10 +126,10 @@ func (s *snapshot) shows(change *action.Change) bool {
 	switch {
 	case change.Check != nil:
 		name, url := change.Check.GetMeta().GetName(), change.Check.GetSpec().GetTargets()[0]
-		return s.checks[key("default", name, "")] != nil && s.targets[key("default", name, url)] != nil
+		return s.checks.Get(key("default", name, "")) != nil && s.targets.Get(key("default", name, url)) != nil
 	case change.DeletedCheck != nil:
 		deleted := change.DeletedCheck
-		return s.checks[key(deleted.GetNamespace(), deleted.GetName(), "")].GetMeta().GetUid() != deleted.GetUid()
+		return s.checks.Get(key(deleted.GetNamespace(), deleted.GetName(), "")).GetMeta().GetUid() != deleted.GetUid()
 	case change.Notice != nil:
 		return slices.ContainsFunc(s.Notices, func(n *notice) bool { return isAtLeast(n.Meta, change.Notice) })
 	case change.Silence != nil:

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -32,17 +33,16 @@ type group[R hasRow] struct {
 	Folded bool
 }
 
-func (r *row) group() string { return r.meta.GetLabels()[check.LabelGroup] }
-
-// groupTitle returns the name of a row's group for display. The label "group" can't have spaces, so
-// an annotation with the same key may have a readable spelling. groupTitle uses the annotation only
-// if converting it to a label gives the label's current value. So an old annotation is ignored
-// after the label has changed.
-func (r *row) groupTitle() string {
-	if text := r.meta.GetAnnotations()[check.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
-		return excerpt.Truncate(text, spec.MaxDisplayName)
+// groupOf returns the label "group" of a check, and its name for display. The label can't have
+// spaces, so an annotation with the same key may have a readable spelling. groupOf uses the
+// annotation only if converting it to a label gives the label's current value. So an old annotation
+// is ignored after the label has changed.
+func groupOf(meta *musterv1.ObjectMeta) (label, title string) {
+	label = meta.GetLabels()[check.LabelGroup]
+	if text := meta.GetAnnotations()[check.LabelGroup]; text != "" && label != "" && display.LabelText(text) == label {
+		return label, excerpt.Truncate(text, spec.MaxDisplayName)
 	}
-	return r.group()
+	return label, label
 }
 
 // grouped splits a sorted list into groups. The groups are ordered by their worst level, and then
@@ -50,7 +50,7 @@ func (r *row) groupTitle() string {
 func grouped[R hasRow](list []R) (groups []*group[R]) {
 	byLabel := map[string]*group[R]{}
 	for _, r := range list {
-		label := r.base().group()
+		label := r.base().group
 		g := byLabel[label]
 		if g == nil {
 			g = &group[R]{Label: label, Title: label}
@@ -58,7 +58,7 @@ func grouped[R hasRow](list []R) (groups []*group[R]) {
 			groups = append(groups, g)
 		}
 		if g.Title == label {
-			g.Title = r.base().groupTitle()
+			g.Title = r.base().groupTitle
 		}
 		g.Rows = append(g.Rows, r)
 	}
@@ -72,26 +72,35 @@ func grouped[R hasRow](list []R) (groups []*group[R]) {
 	return groups
 }
 
+// groupsOf returns the groups of the rows that match the view's filter. Other views share them.
+func groupsOf[R hasRow](v *view, list []R) []*group[R] {
+	return summary(v.All, "groups that match "+v.Filter, list, grouped)
+}
+
 // overviewGroups returns the groups for the overview, at most maxGroups. If there are more than
-// pageRows targets, each group keeps only its first rows. If mayFold is true, the groups without a
-// problem are folded.
-func overviewGroups(list []*target, mayFold bool) []*group[*target] {
-	groups := first(grouped(list), maxGroups)
-	for _, g := range groups {
-		g.Folded = mayFold && len(groups) > 1 && !g.Counts[0].State.IsProblem()
+// pageRows targets, each group keeps only its first rows. In a long list without a filter, the
+// groups without a problem are folded.
+func (v *view) overviewGroups(list []*target) (shown []group[*target]) {
+	groups := first(groupsOf(v, list), maxGroups)
+	mayFold := v.Filter == "" && len(list) > maxUnfolded && len(groups) > 1
+	for _, whole := range groups {
+		g := *whole
+		g.Folded = mayFold && !g.Counts[0].State.IsProblem()
 		if len(list) > pageRows {
 			g.Rows = first(g.Rows, max(minGroupRows, pageRows/len(groups)))
 		}
+		shown = append(shown, g)
 	}
-	return groups
+	return shown
 }
 
 // pagedGroups returns the groups with their rows on the view's page. A group may continue on the
 // next page.
-func pagedGroups[R hasRow](v *view, list []R) (shown []*group[R]) {
+func pagedGroups[R hasRow](v *view, list []R) (shown []group[R]) {
 	room := len(paged(v, list, pageRows))
 	skip := v.Pager.First - 1
-	for _, g := range grouped(list) {
+	for _, whole := range groupsOf(v, list) {
+		g := *whole
 		skipped := min(skip, g.Total)
 		g.Rows = first(g.Rows[skipped:], room)
 		skip -= skipped

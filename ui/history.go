@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/url"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -14,6 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/ui/chart"
+	"github.com/musterhq/muster/ui/kept"
 	"github.com/musterhq/muster/ui/phrase"
 )
 
@@ -46,11 +48,11 @@ func plainTime(t *timestamppb.Timestamp) time.Time {
 	return t.AsTime().Truncate(time.Second)
 }
 
-// outage is a row of a list of outages. On a target's page, the fields row and Link are empty.
+// outage is a row of a list of outages. On a target's page, only the field Outage is set.
 type outage struct {
 	*musterv1.Outage
 	row
-	Link string
+	of *target
 }
 
 // outageTable is the data of the template "outage rows". Quote formats their reasons; see
@@ -64,25 +66,45 @@ type outageTable struct {
 func (v *view) OutageTable(rows []*outage) outageTable { return outageTable{rows, v.onceFor} }
 
 // outagesSince returns the outages that are ongoing or ended after the given time, newest first.
-func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
-	for _, o := range s.outages {
-		switch t := s.targets[key(o.GetNamespace(), o.GetCheck(), display.Target(o))]; {
-		case !endOf(o, s.Time).After(from):
-		case o.GetWorkload() != "":
-			name := workloadTitle(o.GetNamespace(), o.GetWorkload())
-			list = append(list, &outage{Outage: o, row: row{Title: name}, Link: workloadLink(name)})
-		case t != nil:
-			list = append(list, &outage{Outage: o, row: row{Title: t.Title, meta: t.meta}, Link: t.Link()})
+func (s *snapshot) outagesSince(from time.Time) []*outage {
+	all := kept.Result(s.summaries, "outages", []any{kept.List(s.outages), s.targets}, s.outageRows)
+	return slices.DeleteFunc(slices.Clone(all), func(o *outage) bool { return !endOf(o.Outage, s.Time).After(from) })
+}
+
+// outageRows returns the outages of workloads, and of the targets that still exist.
+func (s *snapshot) outageRows() (list []*outage) {
+	for _, pb := range s.outages {
+		o := &outage{Outage: pb, of: s.targets.Get(key(pb.GetNamespace(), pb.GetCheck(), display.Target(pb)))}
+		switch {
+		case pb.GetWorkload() != "":
+			o.Title = workloadTitle(pb.GetNamespace(), pb.GetWorkload())
+		case o.of != nil:
+			o.row = row{Title: o.of.Title, meta: o.of.meta}
+		default:
+			continue
 		}
+		o.words = sync.OnceValue(o.findWords)
+		list = append(list, o)
 	}
 	return list
 }
 
-func outageWords(o *outage) string {
-	if o.GetWorkload() != "" {
-		return o.GetMessage() + " workload=" + o.Title
+// Link returns the URL of the outage's workload or target. It returns "" on a target's page.
+func (o *outage) Link() string {
+	switch {
+	case o.GetWorkload() != "":
+		return workloadLink(o.Title)
+	case o.of != nil:
+		return o.of.Link()
 	}
-	return display.Target(o) + " " + display.CheckReason(o.GetReason(), o.GetMessage()) + " check=" + title(o.GetNamespace(), o.GetCheck())
+	return ""
+}
+
+func (o *outage) findWords() string {
+	if o.GetWorkload() != "" {
+		return o.searchText(o.GetMessage(), "workload="+o.Title)
+	}
+	return o.searchText(display.Target(o), display.CheckReason(o.GetReason(), o.GetMessage()), "check="+title(o.GetNamespace(), o.GetCheck()))
 }
 
 // endOf returns the end time of an outage. If the outage is ongoing, it returns the parameter now.

@@ -26,7 +26,7 @@ func TestAFailedJobIsAProblemUntilItsCronJobSucceeds(t *testing.T) {
 	add("backup-2", "backup", "Complete", 2)
 	add("migrate", "", "Failed", 1)
 	add("other", "", "Complete", 2)
-	if got := newSnapshot(&copied{jobs: jobs}, false, time.Now()).Problems; len(got) != 1 || got[0].Title != "migrate" {
+	if got := newSnapshot(&copied{objects: objects{jobs: jobs}}, false, time.Now()).Problems; len(got) != 1 || got[0].Title != "migrate" {
 		t.Errorf("problems %+v, want only the Job migrate", got)
 	}
 }

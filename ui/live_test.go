@@ -243,7 +243,9 @@ func TestPageIsStaleWhileAnyOfItsSourcesFails(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newCluster(1, "x")
 			f.handlers[method] = func(grpc.ServerStream) {} // it ends without a response
-			got := f.start(t, Config{}).mirror.current.Load()
+			s := f.start(t, Config{})
+			time.Sleep(uptimeInterval)
+			got := s.mirror.current.Load()
 			if got.Stale == nil || errors.Is(got.Stale, errConnecting) || got.Unreachable != (method == "ListCoordinators") {
 				t.Errorf("%s: stale %v, unreachable %t", method, got.Stale, got.Unreachable)
 			}

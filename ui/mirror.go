@@ -19,7 +19,6 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/ui/health"
-	"github.com/musterhq/muster/ui/places"
 )
 
 const (
@@ -34,6 +33,8 @@ const (
 	// usageInterval is the time between two polls of the usage of nodes. Their agents measure it as
 	// often.
 	usageInterval = 15 * time.Second
+	// uptimeInterval is the shortest time between two reads of all targets.
+	uptimeInterval = 5 * time.Second
 	// buildInterval is the shortest time between two snapshots.
 	buildInterval = 100 * time.Millisecond
 	// maxExplained limits the number of pods for which the mirror keeps a diagnosis (the result of
@@ -66,23 +67,35 @@ type mirror struct {
 	// due ends the pause of the polls whose results an action changes. The key is the name of the
 	// source.
 	due map[string]chan struct{}
+	// targetsRead is when all targets were last read. While the mirror runs, only pollUptime uses
+	// it.
+	targetsRead time.Time
 
 	mu sync.Mutex
 	copied
+	// changes has the objects that the current snapshot lacks, and nil for each deleted one.
+	changes objects
+	// startOver is true if the next snapshot must take nothing from the current one.
+	startOver bool
+}
+
+// objects has the objects of each watch by their keys.
+type objects struct {
+	checks      map[string]*musterv1.Check
+	targets     map[string]*musterv1.CheckTarget
+	nodes       map[string]*musterv1.Node
+	pods        map[string]*musterv1.Pod
+	deployments map[string]*musterv1.Deployment
+	jobs        map[string]*musterv1.Job
 }
 
 // copied is the mirror's copy of the cluster's state. Snapshots point to the same proto messages,
-// so a message is never modified. An update replaces the message.
+// so a message is never modified. An update replaces the message. Each field of a poll
+// has one writer, which may read it without the lock.
 type copied struct {
-	checks       map[string]*musterv1.Check
-	targets      map[string]*musterv1.CheckTarget
-	nodes        map[string]*musterv1.Node
-	pods         map[string]*musterv1.Pod
-	deployments  map[string]*musterv1.Deployment
-	jobs         map[string]*musterv1.Job
+	objects
 	diagnoses    map[string]diagnosis       // by the pod's UID
 	usages       map[string]*musterv1.Usage // by the node's name
-	latencies    places.Latencies
 	coordinators *musterv1.ListCoordinatorsResponse
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
@@ -140,7 +153,7 @@ func (m *mirror) rest() {
 		// The next run replaces these only step by step. Their old values would look current until
 		// then.
 		m.diagnoses = nil
-		m.latencies = nil
+		m.startOver = true
 	})
 	m.current.Store(m.snapshot())
 }
@@ -167,17 +180,19 @@ func (m *mirror) run(ctx context.Context, loaded func()) {
 		})
 	}
 	checks := &musterv1.CheckFilter{Namespace: m.cfg.Namespace, LabelSelector: m.cfg.Selector}
-	start("checks", follow(m, &m.checks, &musterv1.WatchChecksRequest{Filter: checks}, objectKey))
-	start("targets", follow(m, &m.targets, &musterv1.WatchCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true}, targetKey))
+	start("checks", follow(m, &m.checks, &m.changes.checks, &musterv1.WatchChecksRequest{Filter: checks}, objectKey))
+	targets := &musterv1.WatchCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true}
+	m.targetsRead = time.Now() // the watch begins with all targets
+	start("targets", follow(m, &m.targets, &m.changes.targets, targets, targetKey))
 	start("clock", m.pollClock)
 	start("uptime", m.pollUptime)
 	start("outages", m.pollOutages)
 	start("notices", m.pollNotices)
 	if !m.cfg.Public {
-		start("nodes", follow(m, &m.nodes, &musterv1.WatchNodesRequest{}, objectKey))
-		start("pods", follow(m, &m.pods, &musterv1.WatchPodsRequest{}, objectKey))
-		start("deployments", follow(m, &m.deployments, &musterv1.WatchDeploymentsRequest{}, objectKey))
-		start("jobs", follow(m, &m.jobs, &musterv1.WatchJobsRequest{}, objectKey))
+		start("nodes", follow(m, &m.nodes, &m.changes.nodes, &musterv1.WatchNodesRequest{}, objectKey))
+		start("pods", follow(m, &m.pods, &m.changes.pods, &musterv1.WatchPodsRequest{}, objectKey))
+		start("deployments", follow(m, &m.deployments, &m.changes.deployments, &musterv1.WatchDeploymentsRequest{}, objectKey))
+		start("jobs", follow(m, &m.jobs, &m.changes.jobs, &musterv1.WatchJobsRequest{}, objectKey))
 		start("status", m.pollStatus)
 		start("alerts", m.pollAlerts)
 		start("troubles", m.pollTroubles)
@@ -215,18 +230,20 @@ func (m *mirror) logChanges(was, now *snapshot) {
 	}
 }
 
+// snapshot builds the next snapshot. The caller must make it the current one.
 func (m *mirror) snapshot() *snapshot {
 	m.mu.Lock()
-	c := m.copied
-	c.checks = maps.Clone(c.checks)
-	c.targets = maps.Clone(c.targets)
-	c.nodes = maps.Clone(c.nodes)
-	c.pods = maps.Clone(c.pods)
-	c.deployments = maps.Clone(c.deployments)
-	c.jobs = maps.Clone(c.jobs)
-	c.behind = maps.Clone(c.behind)
-	m.mu.Unlock()
-	return newSnapshot(&c, m.cfg.Public, m.clock.now())
+	defer m.mu.Unlock()
+	changes := m.changes
+	m.changes = objects{}
+	last := m.current.Load()
+	now := m.clock.now()
+	// Round removes the monotonic reading, which would hide a step of the local clock.
+	if m.startOver || now.Round(0).Before(last.Time) {
+		m.startOver = false
+		return newSnapshot(&m.copied, m.cfg.Public, now)
+	}
+	return nextSnapshot(last.tables, &m.copied, changes, m.cfg.Public, now)
 }
 
 // update changes the state, and asks for a new snapshot.
@@ -263,18 +280,22 @@ func targetKey(t *musterv1.CheckTarget) string {
 	return key(t.GetNamespace(), t.GetCheck(), display.Target(t))
 }
 
+// checkKey returns the key of a target's check. The keys of all its targets begin with it.
+func checkKey(t *musterv1.CheckTarget) string { return key(t.GetNamespace(), t.GetCheck(), "") }
+
 // key returns the map key of an object, or of a target of a check. The key is unambiguous, because
 // only its last part can contain a space.
 func key(namespace, name, target string) string { return namespace + " " + name + " " + target }
 
 // follow returns a function that runs a watch, and keeps the map *into equal to the watched
-// objects. That function returns only if an error ends the watch. A lost connection does not end
-// the watch.
-func follow[T proto.Message](
-	m *mirror, into *map[string]T, req proto.Message, key func(T) string,
+// objects. It adds each change to *changes. That function returns only if an error ends the watch.
+// A lost connection does not end the watch.
+func follow[T message](
+	m *mirror, into, changes *map[string]T, req proto.Message, key func(T) string,
 ) func(context.Context, string) (time.Duration, error) {
 	return func(ctx context.Context, name string) (time.Duration, error) {
-		objects := map[string]T{}
+		// listed collects the first list, which replaces the old objects at once. Then it is nil.
+		listed := map[string]T{}
 		for event, err := range client.Watch[T](ctx, m.client, req) {
 			switch {
 			case err != nil:
@@ -282,21 +303,53 @@ func follow[T proto.Message](
 			case event.Type == client.Disconnected:
 				m.report(name, event.Err)
 			case event.Type == client.Synced:
-				m.update(func() { *into = objects })
+				if listed != nil {
+					m.update(func() {
+						*into = listed
+						m.startOver = true
+					})
+					listed = nil
+				}
 				m.report(name, nil)
+			case listed != nil:
+				listed[key(event.Object)] = event.Object
 			case event.Type == client.Deleted:
-				m.update(func() { delete(objects, key(event.Object)) })
+				var deleted T
+				m.update(func() { setObject(*into, changes, key(event.Object), deleted) })
 			default:
-				m.update(func() { objects[key(event.Object)] = event.Object })
+				m.update(func() { setObject(*into, changes, key(event.Object), event.Object) })
 			}
 		}
 		return 0, ctx.Err()
 	}
 }
 
+// message is a pointer to a proto message.
+type message interface {
+	comparable
+	proto.Message
+}
+
+// setObject stores an object, or deletes the key if the object is nil. It records that in *changes.
+func setObject[T message](all map[string]T, changes *map[string]T, key string, object T) {
+	var deleted T
+	if object == deleted {
+		delete(all, key)
+	} else {
+		all[key] = object
+	}
+	if *changes == nil {
+		*changes = map[string]T{}
+	}
+	(*changes)[key] = object
+}
+
+func sameMessages[T proto.Message](a, b []T) bool {
+	return slices.EqualFunc(a, b, func(x, y T) bool { return proto.Equal(x, y) })
+}
+
 // store keeps the response of a poll, if it differs from the last one.
 func store[T proto.Message](m *mirror, into *T, response T) {
-	// Reading the field needs no lock, because only this goroutine writes it.
 	if !proto.Equal(*into, response) {
 		m.update(func() { *into = response })
 	}
@@ -353,7 +406,10 @@ func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error
 		list.Silences = append(list.Silences, page.Objects...)
 		list.AlertsError = cmp.Or(list.AlertsError, err)
 	}
-	m.update(func() { m.alerts = list })
+	isSame := sameMessages(list.Alerts, m.alerts.Alerts) && sameMessages(list.Silences, m.alerts.Silences)
+	if !isSame || !errors.Is(list.AlertsError, m.alerts.AlertsError) {
+		m.update(func() { m.alerts = list })
+	}
 	return 2*time.Second + time.Duration(len(list.Alerts)+len(list.Silences))*3*time.Millisecond, nil
 }
 
@@ -386,7 +442,9 @@ func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, erro
 		}
 		list = append(list, page.Objects...)
 	}
-	m.update(func() { m.notices = list })
+	if !sameMessages(list, m.notices) {
+		m.update(func() { m.notices = list })
+	}
 	return 2*time.Second + time.Duration(len(list))*20*time.Millisecond, nil
 }
 
@@ -405,46 +463,50 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 	case r.GetNextPageToken() != "":
 		list.Omitted = []string{`the page has only the newest outages, and "muster get outages" lists all`}
 	}
+	if !sameMessages(list.outages, m.outages.outages) || !slices.Equal(list.Omitted, m.outages.Omitted) {
+		m.update(func() { m.outages = list })
+	}
+	return 3*time.Second + m.forEachTarget(time.Millisecond), nil
+}
+
+// forEachTarget multiplies a duration by the number of targets.
+func (m *mirror) forEachTarget(d time.Duration) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.outages = list
-	wake.Notify(m.changed)
-	return 3*time.Second + time.Duration(len(m.targets))*time.Millisecond, nil
+	return time.Duration(len(m.targets)) * d
 }
 
 // pollUptime refreshes the fields of targets that change without an event of the watch: the latest
-// attempts, the uptime and the daily counters. For the grid of the team's page, it also collects
-// the latencies of each vote.
+// attempts, the uptime and the daily counters.
 func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
+	interval := uptimeInterval + m.forEachTarget(3*time.Millisecond)
+	if left := interval - time.Since(m.targetsRead); left > 0 {
+		return left, nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	m.mu.Lock()
 	before := maps.Clone(m.targets)
 	m.mu.Unlock()
 	req := &musterv1.ListCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true, PageSize: 5000}
-	pause := 5 * time.Second
-	seen := places.Latencies{}
-	for listed, err := range client.List[*musterv1.CheckTarget](ctx, m.client, req) {
+	for page, err := range client.Pages[*musterv1.CheckTarget](ctx, m.client, req) {
 		if err != nil {
 			return 0, err
-		}
-		pause += 3 * time.Millisecond
-		if !m.cfg.Public {
-			// Reading the field needs no lock, because only this goroutine writes it.
-			seen.Add(listed, m.latencies)
 		}
 		// The listed target can be older or newer than the last event of the watch. Use the listed
 		// target only if the watch has not changed the target since this poll began, and if both
 		// versions show the same state. So the list never overwrites a newer event, and never shows
 		// a change before the watch does.
 		m.update(func() {
-			if k := targetKey(listed); before[k] != nil && before[k] == m.targets[k] && sameState(before[k], listed) {
-				m.targets[k] = listed
+			for _, listed := range page.Objects {
+				if k := targetKey(listed); before[k] != nil && before[k] == m.targets[k] && sameState(before[k], listed) {
+					setObject(m.targets, &m.changes.targets, k, listed)
+				}
 			}
 		})
 	}
-	m.update(func() { m.latencies = seen })
-	return pause, nil
+	m.targetsRead = time.Now()
+	return interval, nil
 }
 
 // sameState reports whether two versions of a target agree in all fields whose changes the watch

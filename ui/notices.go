@@ -143,7 +143,7 @@ func (v *view) IncidentChoices() (c incidentChoices) {
 	}
 	slices.Sort(c.Namespaces)
 	seen := map[string]bool{}
-	for _, t := range filtered(v.All.Targets, v.Filter, targetWords) {
+	for _, t := range matching(v, "targets", v.All.Targets) {
 		if t.GetNamespace() == c.Namespace && !seen[t.GetCheck()] {
 			seen[t.GetCheck()] = true
 			c.Checks = append(c.Checks, t)

@@ -13,14 +13,14 @@ import (
 )
 
 func TestOnlyAFailureThatOtherNodesOutvoteCountsAgainstANode(t *testing.T) {
-	s := newSnapshot(&copied{
+	s := newSnapshot(&copied{objects: objects{
 		nodes: parseAll(objectKey[*musterv1.Node], `meta {name: "a"}`, `meta {name: "b"}`),
 		targets: parseAll(targetKey,
 			`check: "out" verdict: CHECK_VERDICT_DOWN votes [{node: "a" vote: VOTE_FAIL}, {node: "b" vote: VOTE_FAIL}, {vote: VOTE_PASS}]`,
 			`check: "partial" verdict: CHECK_VERDICT_UP votes [{node: "a" vote: VOTE_PASS}, {node: "b" vote: VOTE_FAIL}, {vote: VOTE_PASS}]`,
 			`check: "alone" verdict: CHECK_VERDICT_UNKNOWN votes {node: "a" vote: VOTE_FAIL}`),
-	}, false, time.Now())
-	if a, b := s.Nodes[0], s.Nodes[1]; a.Outvoted != 0 || b.Outvoted != 1 {
+	}}, false, time.Now())
+	if a, b := s.VotesOf(s.Nodes[0]), s.VotesOf(s.Nodes[1]); a.Outvoted != 0 || b.Outvoted != 1 {
 		t.Errorf("a is outvoted %d times, and b %d times", a.Outvoted, b.Outvoted)
 	}
 }

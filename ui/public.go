@@ -5,7 +5,6 @@ import (
 	"encoding/xml"
 	"fmt"
 	"hash/crc32"
-	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -21,7 +20,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/sys/smallfile"
+	"github.com/musterhq/muster/ui/chart"
 	"github.com/musterhq/muster/ui/health"
+	"github.com/musterhq/muster/ui/kept"
 )
 
 const (
@@ -39,8 +40,6 @@ const (
 // nodes or reasons, so a template can't reveal them by mistake.
 type publicLists struct {
 	Checks []*publicCheck
-	// hasAllTransitions is false if the oldest changes of some target are no longer stored.
-	hasAllTransitions bool
 	// PastOutages is sorted newest first. OutagesOmitted is true if some outages are missing from
 	// that list.
 	PastOutages    []*publicOutage
@@ -62,7 +61,7 @@ type publicCheck struct {
 	// name is the check's name as it appears in the URL of the check's badge.
 	name    string
 	targets []*musterv1.CheckTarget
-	outages []*publicOutage
+	past    chart.Past
 }
 
 // publicOutage is a period in which at least one target of a check was Down. The fields with tags
@@ -79,33 +78,29 @@ type publicOutage struct {
 
 // addPublic builds the public page.
 func (s *snapshot) addPublic(c *copied) {
-	targets := map[string][]*musterv1.CheckTarget{}
-	for _, t := range c.targets {
-		k := key(t.GetNamespace(), t.GetCheck(), "")
-		targets[k] = append(targets[k], t)
-	}
-	byKey, checks := rows(c.checks, func(pb *musterv1.Check) *publicCheck { return newCheck(pb, targets[objectKey(pb)]) })
-	all := slices.Collect(maps.Values(c.targets))
-	incomplete := func(t *musterv1.CheckTarget) bool { return t.GetHistory().GetTransitionsSince() != nil }
-	s.Checks, s.hasAllTransitions = checks, !slices.ContainsFunc(all, incomplete)
+	s.Past = summary(s, "past", s.Checks, pastOf)
 	s.Notices = currentNotices(c.notices, s.Time, s.selectedBy)
-	outages := mergeOutages(c.outages.outages, byKey, s.Time)
+	outages := mergeOutages(c.outages.outages, s.publicChecks, s.Time)
 	s.PastOutages = first(outages, feedOutages)
 	s.OutagesOmitted = len(c.outages.Omitted) > 0 || len(outages) > feedOutages
 
-	var h health.Headline
-	for _, ch := range checks {
-		h.Add("service", len(checks), ch.State)
-	}
+	h := slices.Clone(summary(s, "headline", s.Checks, publicHeadline))
 	// An Incident may be about a fault that no check detects. The headline must then not say that
 	// all services are up.
 	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == phaseActive && n.Type == string(check.NoticeIncident) }) {
 		h.Add("", 0, health.State{Level: health.Warning, Claim: "there is an incident"})
 	}
 	s.Headline = h.Sentence("All services are up")
-	if len(checks) == 0 {
+	if len(s.Checks) == 0 {
 		s.Headline = health.State{Level: health.Neutral, Word: "No services are listed"}
 	}
+}
+
+func publicHeadline(checks []*publicCheck) (h health.Headline) {
+	for _, ch := range checks {
+		h.Add("service", len(checks), ch.State)
+	}
+	return h
 }
 
 func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck {
@@ -127,6 +122,7 @@ func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck 
 	}
 	for _, t := range targets {
 		ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
+		ch.past.Add(chart.PastOf(t))
 	}
 	ch.addUptime()
 	return ch
@@ -155,39 +151,42 @@ func (c *publicCheck) addUptime() {
 
 // selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is
 // private.
-func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
+func (s *snapshot) selectedBy(pb *musterv1.Notice) []string {
 	n, err := wire.NoticeFromProto(pb)
 	// A newer coordinator may send a notice with a selector that this version can't convert. Such a
 	// notice is hidden.
 	if err != nil || !n.Spec.Public {
 		return nil
 	}
-	for _, c := range s.Checks {
-		meta := spec.Meta{Namespace: c.meta.GetNamespace(), Name: c.meta.GetName(), Labels: c.meta.GetLabels()}
-		if n.Selects(&check.Check{Meta: meta}) {
-			titles = append(titles, c.Title)
+	return kept.Result(s.summaries, pb, []any{s.publicChecks}, func() (titles []string) {
+		for _, c := range s.Checks {
+			meta := spec.Meta{Namespace: c.meta.GetNamespace(), Name: c.meta.GetName(), Labels: c.meta.GetLabels()}
+			if n.Selects(&check.Check{Meta: meta}) {
+				titles = append(titles, c.Title)
+			}
 		}
-	}
-	slices.Sort(titles)
-	return titles
+		slices.Sort(titles)
+		return titles
+	})
 }
 
-// mergeOutages stores each outage in its check, and returns the outages of all checks. It merges
+// mergeOutages returns the outages of all checks. It merges
 // the overlapping outages of one check, so that visitors can't count its targets. The argument and
 // the result are sorted newest first.
-func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now time.Time) (list []*publicOutage) {
+func mergeOutages(all []*musterv1.Outage, checks *kept.Table[publicCheck], now time.Time) (list []*publicOutage) {
+	latest := map[*publicCheck]*publicOutage{}
 	for _, o := range slices.Backward(all) {
-		c := checks[key(o.GetNamespace(), o.GetCheck(), "")]
+		c := checks.Get(key(o.GetNamespace(), o.GetCheck(), ""))
 		if c == nil {
 			continue
 		}
 		start, end := o.GetStartTime().AsTime(), endOf(o, now)
-		if len(c.outages) == 0 || start.After(c.outages[len(c.outages)-1].end) {
-			next := &publicOutage{Title: c.Title, Start: plainTime(o.GetStartTime()), Name: c.name, start: start, end: start}
-			c.outages = append(c.outages, next)
-			list = append(list, next)
+		merged := latest[c]
+		if merged == nil || start.After(merged.end) {
+			merged = &publicOutage{Title: c.Title, Start: plainTime(o.GetStartTime()), Name: c.name, start: start, end: start}
+			latest[c] = merged
+			list = append(list, merged)
 		}
-		merged := c.outages[len(c.outages)-1]
 		down := o.GetDuration().AsDuration()
 		// room is the most Down time that the outage o may add to the merged outage. If the target
 		// was flapping, o consists of several Down periods whose times are unknown. These periods
@@ -230,7 +229,7 @@ func publicJSON(v *view) any {
 			s.Word = string(check.Warning)
 		}
 		checks = append(checks, jsonCheck{
-			Name: c.name, Title: c.Title, Group: c.groupTitle(), Status: s.Word, Since: plainTime(s.Since), Until: plainTime(s.Until),
+			Name: c.name, Title: c.Title, Group: c.groupTitle, Status: s.Word, Since: plainTime(s.Since), Until: plainTime(s.Until),
 			Uptime: c.Uptime, UptimeStart: c.uptimeStart, Measured: c.Measured.GetSeconds(), Recovering: recovering,
 		})
 	}

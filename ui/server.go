@@ -3,12 +3,16 @@
 // "muster ui" calls [Run].
 //
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots,
-// which say what is wrong (snapshot.go). A request renders a part of the latest snapshot (views.go
-// and the templates in assets). The view of one object adds shared details (details.go, history.go,
-// probes.go). troubles.go lists the past of workloads and nodes. The public page has its own rows
-// (public.go).
+// which say what is wrong (snapshot.go, problems.go). A request renders a part of the latest
+// snapshot (views.go and the templates in assets). The view of one object adds shared details
+// (details.go, history.go, probes.go). troubles.go lists the past of workloads and nodes. The
+// public page has its own rows (public.go).
 // An open page reloads its own HTML twice a second, and merges the changes into the document.
 // Without such requests, the mirror rests (rest.go).
+//
+// A row is converted, sorted and rendered again only if it has changed (rows.go, rowhtml.go).
+// Counts, groups and the grid are summaries: they are added up from the finished rows, once for
+// each change of their list.
 //
 // A visitor with a named token can also act (signin.go). Each action is a POST to the URL of its
 // view, and calls the API with that token, never with the mirror's certificate (forms.go).
@@ -18,6 +22,7 @@
 //   - health decides the status of each object, and phrase has shared wording.
 //   - chart, places and reportpage prepare the pictures, the grid of places, and the report of a
 //     month for the templates.
+//   - kept has the tables and results that snapshots share.
 //   - session verifies named tokens, action carries out the forms, and gateway serves JSON over
 //     HTTP.
 //
@@ -353,6 +358,7 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 	}
 	all := s.look(ctx)
 	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.Logo != nil, Details: &details{}}
+	v.templates = s.templates
 	v.visit = from
 	v.path = path
 	// Remove the token from the query. The links in a view copy the query, and would otherwise

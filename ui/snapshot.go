@@ -15,11 +15,11 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/model/scalein"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/ui/chart"
 	"github.com/musterhq/muster/ui/health"
+	"github.com/musterhq/muster/ui/kept"
 	"github.com/musterhq/muster/ui/places"
 )
 
@@ -29,6 +29,9 @@ const (
 	publicGrace = 10 * time.Second
 	// maxRendered limits the number of rendered HTTP responses that a snapshot caches.
 	maxRendered = 128
+	// maxSummaries and maxRenderedRows limit the results that later snapshots can reuse. Each is
+	// dropped if no view has used it for reuseTime.
+	maxSummaries, maxRenderedRows, reuseTime = 128, 4096, 10 * time.Second
 	// labelZone is the label that has the zone of a node.
 	labelZone = "topology.kubernetes.io/zone"
 )
@@ -44,15 +47,14 @@ type snapshot struct {
 	Stale       error
 	Unreachable bool
 	Contact     time.Time
-	// Began is when the oldest target was added, or zero.
-	Began time.Time
+	// Past is that of all targets.
+	chart.Past
 
-	Problems     []*problem
+	Problems     []problemLine
 	Notices      []*notice
 	Targets      []*target
 	Nodes        []*node
 	Pods         []*pod
-	Unbound      []*pod
 	Failovers    []*musterv1.Failover // newest first
 	Coordinators *musterv1.ListCoordinatorsResponse
 	Receivers    []*musterv1.Receiver
@@ -65,12 +67,7 @@ type snapshot struct {
 	troubleList
 	publicLists
 
-	checks    map[string]*musterv1.Check
-	targets   map[string]*target
-	nodes     map[string]*node
-	pods      map[string]*pod
-	jobs      map[string]*musterv1.Job
-	latencies places.Latencies
+	tables
 	// unexplained has the pods for which the mirror requests a diagnosis. It has one pod for each
 	// line about pods in Problems, and at most maxExplained pods.
 	unexplained []*pod
@@ -86,6 +83,13 @@ type row struct {
 	meta  *musterv1.ObjectMeta
 	// order is the sort key among the rows that have the same State.Level.
 	order string
+	// group and groupTitle are set if the row's check has the label "group".
+	group, groupTitle string
+	// problem is set if the state is a problem that the overview counts.
+	problem *problem
+	// words returns the text in which a filter searches. Most rows are never searched, so the
+	// first call makes it.
+	words func() string
 }
 
 func newRow(meta *musterv1.ObjectMeta, s health.State) row {
@@ -96,24 +100,22 @@ func newRow(meta *musterv1.ObjectMeta, s health.State) row {
 // of the watch of checks.
 func checkRow(namespace, name string, meta *musterv1.ObjectMeta, s health.State) row {
 	text := cmp.Or(strings.TrimSpace(meta.GetAnnotations()[spec.AnnotationDisplayName]), title(namespace, name))
-	return row{State: s, Title: text, meta: meta, order: strings.ToLower(text) + " "}
+	r := row{State: s, Title: text, meta: meta, order: strings.ToLower(text) + " "}
+	r.group, r.groupTitle = groupOf(meta)
+	return r
 }
 
 type (
 	target struct {
 		*musterv1.CheckTarget
 		row
-		Spec *musterv1.CheckSpec
+		Spec   *musterv1.CheckSpec
+		past   chart.Past
+		placed *places.Row
 	}
 	node struct {
 		*musterv1.Node
 		row
-		Bound []*pod
-		// Failing has the targets that fail when this node probes them. Others has the remaining
-		// targets that this node probes.
-		Failing, Others []nodeTarget
-		// Outvoted counts the targets in Failing that are not Down, and pass on another node.
-		Outvoted int
 		// Usage is the usage of the whole machine. It is nil without a recent measurement.
 		Usage *musterv1.Usage
 	}
@@ -124,27 +126,16 @@ type (
 	pod struct {
 		*musterv1.Pod
 		row
+		// Workload is the pod's owner as KIND/NAME, or "" if it has none. topWorkload is the
+		// topmost owner, or the pod itself.
+		Workload, topWorkload string
+		// boundTo is the name of the pod's node, or "" if that node does not exist.
+		boundTo           string
+		nodeKey, ownerKey string
+		// transient is the result of health.OfPod, if time alone will change it.
+		transient *health.State
 	}
 )
-
-// problem is one line of the overview. Objects that have the same owner and the same status share
-// one line.
-type problem struct {
-	State health.State
-	// Kind and Title name the first object, and URL is set if that is a target.
-	Kind, Title, URL string
-	// Of names the owner of the objects on this line, such as "check shop". Count is the number of
-	// these objects.
-	Of    string
-	Count int
-	// Link is the URL of the first object's view. Others is the URL of a view that lists all
-	// objects of this line.
-	Link, Others string
-	// Runbook is the URL of the check's runbook, or "".
-	Runbook string
-	// object is the first object, or nil for a problem of the whole cluster.
-	object any
-}
 
 type count struct {
 	State health.State
@@ -229,29 +220,17 @@ func (r *row) base() *row { return r }
 // Labels returns the object's labels as KEY=VALUE.
 func (r *row) Labels() []string { return display.Labels(r.meta.GetLabels()) }
 
-// rows converts each object to a row. It returns the rows twice: as a map with the objects' keys,
-// and as a list in display order.
-func rows[M any, R hasRow](objects map[string]M, convert func(M) R) (map[string]R, []R) {
-	byKey := make(map[string]R, len(objects))
-	list := make([]R, 0, len(objects))
-	for key, object := range objects {
-		r := convert(object)
-		r.base().order += key
-		byKey[key] = r
-		list = append(list, r)
-	}
-	slices.SortFunc(list, func(x, y R) int {
-		a, b := x.base(), y.base()
-		if order := max(b.State.Level, health.Neutral) - max(a.State.Level, health.Neutral); order != 0 {
-			return int(order)
-		}
-		return strings.Compare(a.order, b.order)
-	})
-	return byKey, list
+// newSnapshot builds a snapshot from nothing.
+func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
+	return nextSnapshot(newTables(), c, c.objects, public, now)
 }
 
-func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
-	s := &snapshot{Time: now, Contact: c.contact, Began: firstAdded(c.targets), Coordinators: c.coordinators}
+// nextSnapshot builds a snapshot from the tables of the last one, and the objects that have changed
+// since then. The result is the same as that of newSnapshot, if the time has not gone back.
+func nextSnapshot(last tables, c *copied, changed objects, public bool, now time.Time) *snapshot {
+	s := &snapshot{Time: now, Contact: c.contact, Coordinators: c.coordinators, tables: last}
+	s.summaries.DropUnused(reuseTime)
+	s.html.DropUnused(reuseTime)
 	s.rendered, _ = lru.New[string, *response](maxRendered) // fails only for a size below 1
 	if err := c.behind[contactSource]; err != nil && !errors.Is(err, errConnecting) {
 		s.Stale, s.Unreachable = err, true
@@ -264,231 +243,52 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		if now.Before(c.graceEnd) {
 			s.Stale, s.Unreachable = nil, false
 		}
+		s.updatePublicChecks(c, changed)
 		s.addPublic(c)
 		return s
 	}
-	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
-		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
-		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), health.OfTarget(t))
-		// Put the namespace in front of the title, even if the title is a custom display name. The
-		// title may already begin with the namespace, so remove that prefix first.
-		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/"))
-		return &target{t, r, check.GetSpec()}
-	})
-	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
-		return &node{Node: n, row: newRow(n.GetMeta(), health.OfNode(n)), Usage: c.usages[n.GetMeta().GetName()]}
-	})
-	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
-		host := c.nodes[key("", cmp.Or(p.GetNode(), p.GetSpec().GetNodeName()), "")]
-		// Pods stop while their node is still Ready, and therefore not yet retired.
-		retiring := host.GetInfo().GetEphemeral() && host.GetInfo().GetShuttingDown()
-		if retiring && p.GetMeta().GetOwner().GetKind() == spec.KindDaemonSet {
-			return &pod{p, newRow(p.GetMeta(), health.State{Level: health.Neutral, Word: scalein.Status, Reason: "it ends with its ephemeral node"})}
-		}
-		state := health.OfPod(p, now)
-		// The pod may have been unready before its node went silent. The status is as old as the
-		// node's.
-		if state.Word == "Unreachable" {
-			state.Since = host.GetStatus().GetSince()
-		}
-		if d := c.diagnoses[p.GetMeta().GetUid()]; d.word == state.Word && d.summary != "" {
-			state.Reason = d.summary
-		}
-		return &pod{p, newRow(p.GetMeta(), state)}
-	})
-	for _, p := range s.Pods {
-		if n := s.nodes[key("", p.GetNode(), "")]; n != nil {
-			n.Bound = append(n.Bound, p)
-		} else {
-			s.Unbound = append(s.Unbound, p)
-		}
-	}
-	s.addVotes()
-	s.latencies = c.latencies
-	s.checks, s.outageList = c.checks, c.outages
-	s.jobs = c.jobs
+	s.updateTargets(c, changed)
+	s.updateNodes(c, changed)
+	s.updatePods(c, changed)
+	s.updateDeployments(changed)
+	s.Past = summary(s, "past", s.Targets, pastOf)
+	s.outageList = c.outages
 	s.troubleList = c.troubles
 	s.Notices = currentNotices(c.notices, now, describeForTeam)
 	s.alertList, s.Receivers = c.alerts, c.status.GetReceivers()
 	s.Failovers = slices.Clone(c.failovers.GetFailovers())
 	slices.Reverse(s.Failovers)
-	s.Counts = map[string][]count{"checks": counts(s.Targets), "nodes": counts(s.Nodes), "pods": counts(s.Pods)}
+	s.Counts = map[string][]count{
+		"checks": summary(s, "counts of targets", s.Targets, counts),
+		"nodes":  summary(s, "counts of nodes", s.Nodes, counts),
+		"pods":   summary(s, "counts of pods", s.Pods, counts),
+	}
 	s.addProblems(c)
 	return s
 }
 
-// addVotes adds each target to the list Failing or Others of every node that probes the target.
-func (s *snapshot) addVotes() {
-	for _, t := range s.Targets {
-		for _, v := range t.GetVotes() {
-			switch n := s.nodes[key("", v.GetNode(), "")]; {
-			case n == nil:
-			case v.GetVote() == musterv1.Vote_VOTE_FAIL:
-				n.Failing = append(n.Failing, nodeTarget{t, v})
-				passing := display.CountVotes(t.CheckTarget, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
-				if passing > 0 && t.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
-					n.Outvoted++
-				}
-			default:
-				n.Others = append(n.Others, nodeTarget{t, v})
-			}
-		}
-	}
+// summary returns compute(list), which the caller must not modify. Later snapshots reuse it while
+// the list is the same. The name must identify all else that the result depends on.
+func summary[E, T any](s *snapshot, name string, list []E, compute func([]E) T) T {
+	return kept.Result(s.summaries, name, []any{kept.List(list)}, func() T { return compute(list) })
 }
 
-// newGrid arranges a sorted list of targets by place. The other parameters are those of
-// places.NewGrid.
-func (s *snapshot) newGrid(targets []*target, by, zone string) *places.Grid {
-	c := places.Cluster{Targets: make([]places.Target, len(targets)), Lost: map[string]places.LostNode{}, Latencies: s.latencies}
-	for i, t := range targets {
-		c.Targets[i] = places.Target{CheckTarget: t.CheckTarget, Title: t.Title, State: t.State, URLs: t.Spec.GetTargets()}
-	}
-	for _, n := range problemsOf(s.Nodes) {
-		if n.State.Level == health.Failing {
-			c.Lost[n.Title] = places.LostNode{Zone: n.Zone(), State: n.State}
-		}
-	}
-	return places.NewGrid(c, by, zone)
-}
-
-func counts[R hasRow](list []R) (all []count) {
+func pastOf[R hasBar](list []R) (all chart.Past) {
 	for _, r := range list {
-		s := r.base().State
-		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word && c.State.Level == s.Level })
-		if i < 0 {
-			i = len(all)
-			all = append(all, count{State: s})
-		}
-		all[i].N++
+		all.Add(r.barPast())
 	}
 	return all
 }
 
-// addProblems builds the overview's list and its headline. Causes come before their effects: the
-// cluster, nodes, targets and pods.
-func (s *snapshot) addProblems(c *copied) {
-	var h health.Headline
-	groups := map[string]*problem{}
-	add := func(total int, p problem) (first bool) {
-		if !p.State.IsProblem() {
-			return false
+func counts[R hasRow](list []R) (all []count) {
+	for _, r := range list {
+		s := &r.base().State
+		i := slices.IndexFunc(all, func(c count) bool { return c.State.Word == s.Word && c.State.Level == s.Level })
+		if i < 0 {
+			i = len(all)
+			all = append(all, count{State: *s})
 		}
-		h.Add(p.Kind, total, p.State)
-		group := key(p.Kind, p.State.Word, p.Of)
-		first = p.Of == "" || groups[group] == nil
-		if first {
-			groups[group] = &p
-			s.Problems = append(s.Problems, &p)
-		}
-		groups[group].Count++
-		return first
+		all[i].N++
 	}
-	if why := c.status.GetFrozenReason(); why != "" {
-		reason := why + `. If the nodes are really down, run "muster resume".`
-		frozen := health.State{Level: health.Failing, Word: "Frozen", Reason: reason, Claim: "failover is frozen"}
-		add(0, problem{Title: "Failover", State: frozen})
-	}
-	if c.status != nil && !c.status.GetWritable() {
-		add(0, problem{Title: "Store", State: health.State{Level: health.Failing, Word: "Read-only", Claim: "the store is read-only"}})
-	}
-	for i, w := range c.status.GetWarnings() {
-		reason := kind.DetailOfWarning(c.status.GetWarningDetails(), i).GetReason()
-		// This warning gets its own banner. It is not a problem of health, so it stays out of the
-		// headline.
-		if reason == musterv1.WarningReason_WARNING_REASON_NO_RECEIVER {
-			s.NoReceiver = true
-			continue
-		}
-		// Replicas on one node are healthy, and the user may want them there. The overview lists
-		// only faults.
-		if reason == musterv1.WarningReason_WARNING_REASON_REPLICAS_ON_ONE_NODE {
-			continue
-		}
-		// The same holds for a pod network that is open, or that uses public addresses.
-		if reason == musterv1.WarningReason_WARNING_REASON_POD_NETWORK_EXPOSED {
-			continue
-		}
-		claim := "the cluster has a warning"
-		if reason == musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS {
-			claim = "alerts do not reach a receiver"
-		}
-		add(0, problem{Title: "Cluster", State: health.State{Level: health.Warning, Word: "Warning", Reason: w, Claim: claim}})
-	}
-	for _, co := range c.coordinators.GetCoordinators() {
-		state := health.OfCoordinator(co)
-		if state.Level == health.Failing {
-			state.Reason += ". The quorum is " + display.Quorum(c.coordinators.GetFailuresTolerated())
-		}
-		line := problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes"), object: co}
-		add(len(c.coordinators.GetCoordinators()), line)
-	}
-	for _, n := range s.Nodes {
-		// Count this node in the headline, but give it no line. The cluster's warnings already have
-		// one line for all nodes that are blocked for the same reason.
-		if n.State.Claim == health.ClaimBlocked {
-			h.Add("node", len(s.Nodes), n.State)
-			continue
-		}
-		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link(), object: n})
-	}
-	for _, t := range problemsOf(s.Targets) {
-		name := title(t.GetNamespace(), t.GetCheck())
-		add(len(s.Targets), problem{
-			Kind: "target", Title: t.Title, URL: t.Name(), Of: "check " + name, State: t.State,
-			Link: t.Link(), Others: link("checks", "q", "check="+name), object: t,
-			Runbook: t.Guide().RunbookURL,
-		})
-	}
-	for _, p := range problemsOf(s.Pods) {
-		line := problem{Kind: "pod", Title: p.Title, State: p.State, Link: p.Link(), object: p}
-		if owner := title(p.GetMeta().GetNamespace(), p.GetMeta().GetOwner().GetName()); p.State.Word == "Unreachable" {
-			line.Of, line.Others = "node "+p.GetNode(), link("node", "name", p.GetNode())
-		} else if p.GetMeta().GetOwner() != nil {
-			line.Of, line.Others = strings.ToLower(p.GetMeta().GetOwner().GetKind())+" "+owner, link("pods", "q", owner)
-		}
-		if add(len(s.Pods), line) && len(s.unexplained) < maxExplained {
-			s.unexplained = append(s.unexplained, p)
-		}
-	}
-	for _, k := range slices.Sorted(maps.Keys(c.deployments)) {
-		d := c.deployments[k]
-		name := title(d.GetMeta().GetNamespace(), d.GetMeta().GetName())
-		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: health.OfDeployment(d), Link: link("pods", "q", name), object: d})
-	}
-	for _, j := range health.FailedJobs(c.jobs) {
-		name := title(j.GetMeta().GetNamespace(), j.GetMeta().GetName())
-		end := kind.JobCondition(j, spec.JobFailed)
-		failed := health.State{
-			Level: health.Failing, Word: "Failed", Reason: end.GetMessage(), Since: end.GetTransitionTime(), Claim: "has failed",
-		}
-		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name), object: j})
-	}
-	slices.SortStableFunc(s.Problems, func(a, b *problem) int { return int(b.State.Level - a.State.Level) })
-	s.Headline = h.Sentence("Nothing is wrong")
-	if len(s.Problems)+len(s.Targets)+len(s.Pods) == 0 {
-		s.Headline = health.State{Level: health.Neutral, Word: "There are no checks or pods yet"}
-	}
-}
-
-// problemsOf returns the rows that are problems. The list must be sorted with the problems first.
-func problemsOf[R hasRow](list []R) []R {
-	if i := slices.IndexFunc(list, func(r R) bool { return !r.base().State.IsProblem() }); i >= 0 {
-		return list[:i]
-	}
-	return list
-}
-
-// firstAdded returns the time at which the oldest of the targets was added, or zero if no target
-// has a history.
-func firstAdded(targets map[string]*musterv1.CheckTarget) (oldest time.Time) {
-	for _, t := range targets {
-		created := t.GetHistory().GetCreateTime()
-		if created == nil {
-			continue
-		}
-		if oldest.IsZero() || created.AsTime().Before(oldest) {
-			oldest = created.AsTime()
-		}
-	}
-	return oldest
+	return all
 }

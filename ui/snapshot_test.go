@@ -30,6 +30,8 @@ func TestOverviewListsEachKindOfTroubleOnceForEachOwner(t *testing.T) {
 	cluster := &copied{
 		status:       &musterv1.GetStatusResponse{FrozenReason: "why", Warnings: []string{"one", "two"}},
 		coordinators: parse[musterv1.ListCoordinatorsResponse](`coordinators {name: "c1"} coordinators {name: "c2" reachable: true}`),
+	}
+	cluster.objects = objects{
 		nodes: parseAll(objectKey[*musterv1.Node],
 			`meta {name: "a"} status {verdict: NODE_VERDICT_READY}`,
 			`meta {name: "b"} status {verdict: NODE_VERDICT_READY} info {cannot_start: "full"}`,
@@ -66,10 +68,10 @@ func TestOverviewListsEachKindOfTroubleOnceForEachOwner(t *testing.T) {
 }
 
 func TestOverviewListsPartitionedNodesButLeavesBlockedOnesToTheSharedWarning(t *testing.T) {
-	s := newSnapshot(&copied{nodes: parseAll(objectKey[*musterv1.Node],
+	s := newSnapshot(&copied{objects: objects{nodes: parseAll(objectKey[*musterv1.Node],
 		`meta {name: "a"} status {verdict: NODE_VERDICT_PARTITIONED cause: "evidence"}`,
 		`meta {name: "b"} status {verdict: NODE_VERDICT_READY paths {blocked {} message: "open the port"}}`),
-	}, false, time.Now())
+	}}, false, time.Now())
 	var got []string
 	for _, n := range s.Nodes {
 		got = append(got, fmt.Sprint(n.State.Level, " ", n.State.Word, ": ", n.State.Reason))
@@ -86,7 +88,7 @@ func TestOnlyTheFirstProblemsGetADiagnosisAndOnlyForTheirCurrentStatus(t *testin
 		pods = append(pods, waitingPod("default", fmt.Sprint(i), fmt.Sprint(i), "ErrImagePull"))
 	}
 	s := newSnapshot(&copied{
-		pods:      parseAll(objectKey[*musterv1.Pod], pods...),
+		objects:   objects{pods: parseAll(objectKey[*musterv1.Pod], pods...)},
 		diagnoses: map[string]diagnosis{"0": {word: "ErrImagePull", summary: "current"}, "1": {word: "Pending", summary: "old"}},
 	}, false, time.Now())
 	if len(s.unexplained) != maxExplained || s.Pods[0].State.Reason != "current" || s.Pods[1].State.Reason != "status" {
@@ -95,11 +97,11 @@ func TestOnlyTheFirstProblemsGetADiagnosisAndOnlyForTheirCurrentStatus(t *testin
 }
 
 func TestPublicUptimeIsTheMeanOfTheMeasuredTargetsOfOneCheck(t *testing.T) {
-	s := newSnapshot(&copied{
+	s := newSnapshot(&copied{objects: objects{
 		checks: parseAll(objectKey[*musterv1.Check], `meta {namespace: "a" name: "shop"}`, `meta {namespace: "b" name: "shop"}`),
 		targets: parseAll(targetKey, `namespace: "a" check: "shop" target: "1" uptime: 1`, `namespace: "a" check: "shop" target: "2" uptime: 0`,
 			`namespace: "a" check: "shop" target: "3"`, `namespace: "b" check: "shop" target: "1" paused: true`),
-	}, true, time.Now())
+	}}, true, time.Now())
 	if a, b := s.Checks[0], s.Checks[1]; *a.Uptime != 0.5 || b.Uptime != nil || b.State.Word != "Maintenance" {
 		t.Errorf("got %+v and %+v", a, b)
 	}

@@ -51,7 +51,7 @@ func nodeSubject(name string) subject { return newSubject("node "+name, silence.
 // it would also hide other targets.
 func (s *snapshot) targetSubject(namespace, name, target, node string) subject {
 	about := checkSubject(namespace, name)
-	hasOneURL := len(s.checks[key(namespace, name, "")].GetSpec().GetTargets()) == 1
+	hasOneURL := len(s.checks.Get(key(namespace, name, "")).GetSpec().GetTargets()) == 1
 	if hasOneURL && node == "" {
 		return about
 	}
@@ -70,7 +70,7 @@ func (s *snapshot) topOwner(kind string, meta *musterv1.ObjectMeta) (string, str
 	if owner := meta.GetOwner(); owner != nil {
 		kind, name = owner.GetKind(), owner.GetName()
 	}
-	if cronJob := s.jobs[key(namespace, name, "")].GetMeta().GetOwner(); kind == spec.KindJob && cronJob != nil {
+	if cronJob := s.jobs.Get(key(namespace, name, "")).GetMeta().GetOwner(); kind == spec.KindJob && cronJob != nil {
 		kind, name = cronJob.GetKind(), cronJob.GetName()
 	}
 	return kind, name
@@ -112,7 +112,7 @@ func (s *snapshot) alertSubject(a *musterv1.Alert) (about subject) {
 // if nothing can be done.
 func (s *snapshot) subjectOf(object any) subject {
 	switch o := object.(type) {
-	case *problem:
+	case problemLine:
 		if t, isTarget := o.object.(*target); isTarget && o.Count > 1 {
 			return checkSubject(t.GetNamespace(), t.GetCheck())
 		}
@@ -138,33 +138,55 @@ func (s *snapshot) subjectOf(object any) subject {
 	return subject{}
 }
 
-// has reports whether an alert is about the subject.
-func (s subject) has(a *musterv1.Alert) bool {
+// alertKey names a target, or with an empty url a whole check. The zero value stands for all else.
+type alertKey struct{ namespace, check, url, node string }
+
+// indexAlerts returns the alerts by what they are about, in their order.
+func indexAlerts(alerts []*musterv1.Alert) map[alertKey][]*musterv1.Alert {
+	index := map[alertKey][]*musterv1.Alert{}
+	for _, a := range alerts {
+		add := func(k alertKey) {
+			if list := index[k]; len(list) == 0 || list[len(list)-1] != a {
+				index[k] = append(list, a)
+			}
+		}
+		for _, t := range a.GetTargets() {
+			add(alertKey{namespace: t.GetNamespace(), check: t.GetCheck()})
+			add(alertKey{t.GetNamespace(), t.GetCheck(), t.GetTarget(), t.GetNode()})
+		}
+		// An alert about targets has the labels of their checks. These can be named like those of
+		// nodes or workloads.
+		if len(a.GetTargets()) == 0 {
+			add(alertKey{})
+		}
+	}
+	return index
+}
+
+// alertsAbout returns the firing alerts about a subject.
+func (v *view) alertsAbout(s subject) (alerts []*musterv1.Alert) {
 	if s.alert != nil {
-		return s.alert == a
+		return []*musterv1.Alert{s.alert}
 	}
+	index := summary(v.All, "alerts by subject", v.All.Alerts, indexAlerts)
 	if s.labels["check"] != "" {
-		return slices.ContainsFunc(a.GetTargets(), s.hasTarget)
+		return index[alertKey{s.labels["namespace"], s.labels["check"], s.labels["instance"], s.labels["node"]}]
 	}
-	// An alert about targets has the labels of their checks. These can be named like those of nodes
-	// or workloads.
-	if len(s.labels) == 0 || len(a.GetTargets()) > 0 {
-		return false
+	for _, a := range index[alertKey{}] {
+		if s.matchesLabels(a) {
+			alerts = append(alerts, a)
+		}
 	}
+	return alerts
+}
+
+func (s subject) matchesLabels(a *musterv1.Alert) bool {
 	for name, value := range s.labels {
 		if a.GetLabels()[name] != value {
 			return false
 		}
 	}
-	return true
-}
-
-func (s subject) hasTarget(t *musterv1.AlertTarget) bool {
-	isCheck := t.GetNamespace() == s.labels["namespace"] && t.GetCheck() == s.labels["check"]
-	isTarget := t.GetTarget() == s.labels["instance"] && t.GetNode() == s.labels["node"]
-	isWholeCheck := s.labels["instance"] == ""
-	isCovered := isWholeCheck || isTarget
-	return isCheck && isCovered
+	return len(s.labels) > 0
 }
 
 // isSilencedBy reports whether a silence was made for the subject, or for something that contains
@@ -197,8 +219,8 @@ type actions struct {
 	Urgent bool
 }
 
-// Actions returns the actions for a *problem, *target, *node, *pod or *musterv1.Alert. It returns
-// nil if there are none.
+// Actions returns the actions for a problemLine, *target, *node, *pod or *musterv1.Alert. It
+// returns nil if there are none.
 func (v *view) Actions(object any) *actions {
 	about := v.All.subjectOf(object)
 	if len(about.labels) == 0 || !silence.CanSilence(about.alert.GetName()) {
@@ -210,24 +232,21 @@ func (v *view) Actions(object any) *actions {
 	}
 	a.ID = v.newFormID(fmt.Sprintf("%q %s", a.Matchers, about.alert.GetId()))
 	a.Form = v.FormOf(a.ID)
-	if stored := v.All.checks[key(about.labels["namespace"], about.labels["check"], "")]; stored != nil {
+	if stored := v.All.checks.Get(key(about.labels["namespace"], about.labels["check"], "")); stored != nil {
 		a.CanProbe = stored.GetSpec().GetProbe().GetPush() == nil
 	}
 	r, isRow := object.(hasRow)
 	a.Urgent = !isRow || r.base().State.IsProblem()
-	a.addAlertsAndSilences(v.All.alertList)
+	a.addAlertsAndSilences(v.alertsAbout(about), v.Silences)
 	return a
 }
 
 // addAlertsAndSilences sets the fields Unacknowledged and Silences. The list of silences decides
 // which ones exist, because an alert's own list can be a moment older.
-func (a *actions) addAlertsAndSilences(all alertList) {
-	var firing []string
+func (a *actions) addAlertsAndSilences(alerts []*musterv1.Alert, silences []*musterv1.Silence) {
+	firing := make([]string, 0, len(alerts))
 	matching := map[string]bool{}
-	for _, alert := range all.Alerts {
-		if !a.has(alert) {
-			continue
-		}
+	for _, alert := range alerts {
 		a.Urgent = true
 		firing = append(firing, alert.GetId())
 		// A silence that matches only a part of an alert can be about another subject.
@@ -238,7 +257,7 @@ func (a *actions) addAlertsAndSilences(all alertList) {
 			matching[quiet.GetMeta().GetName()] = true
 		}
 	}
-	for _, quiet := range all.Silences {
+	for _, quiet := range silences {
 		taken := quiet.GetSpec().GetAcknowledgement()
 		if i := slices.Index(firing, taken.GetAlertId()); taken != nil && i >= 0 {
 			firing = slices.Delete(firing, i, i+1)
@@ -264,21 +283,32 @@ func (v *view) newFormID(text string) string {
 // Landed returns the firing alerts whose messages link to this view, unless the view has other
 // actions for them.
 func (v *view) Landed() (alerts []*musterv1.Alert) {
-	var subjects []subject
+	linked := summary(v.All, fmt.Sprintln("alerts that link to", v.path, v.query.Encode()), v.All.Alerts, v.linkedAlerts)
+	if len(linked) == 0 {
+		return nil
+	}
+	objects := []any{v.Object}
 	if v.Name == "overview" {
 		for _, p := range v.Problems {
-			subjects = append(subjects, v.All.subjectOf(p))
+			objects = append(objects, p)
 		}
-	} else if v.Object != nil {
-		subjects = append(subjects, v.All.subjectOf(v.Object))
 	}
-	for _, a := range v.All.Alerts {
-		hasActions := func(s subject) bool { return s.has(a) }
-		if len(alerts) < maxBeside && v.isPageOf(a) && !slices.ContainsFunc(subjects, hasActions) {
+	hasActions := map[*musterv1.Alert]bool{}
+	for _, object := range objects {
+		for _, a := range v.alertsAbout(v.All.subjectOf(object)) {
+			hasActions[a] = true
+		}
+	}
+	for _, a := range linked {
+		if len(alerts) < maxBeside && !hasActions[a] {
 			alerts = append(alerts, a)
 		}
 	}
 	return alerts
+}
+
+func (v *view) linkedAlerts(all []*musterv1.Alert) []*musterv1.Alert {
+	return slices.DeleteFunc(slices.Clone(all), func(a *musterv1.Alert) bool { return !v.isPageOf(a) })
 }
 
 // isPageOf reports whether the link in an alert's messages leads to this view.

@@ -5,7 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -14,6 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/ui/health"
+	"github.com/musterhq/muster/ui/kept"
 )
 
 const (
@@ -50,7 +51,9 @@ func (m *mirror) pollTroubles(ctx context.Context, _ string) (time.Duration, err
 	case r.GetNextPageToken() != "":
 		list.TroublesError = errOlderTroubles
 	}
-	m.update(func() { m.troubles = list })
+	if !sameMessages(list.troubles, m.troubles.troubles) || !errors.Is(list.TroublesError, m.troubles.TroublesError) {
+		m.update(func() { m.troubles = list })
+	}
 	return 3*time.Second + time.Duration(len(list.troubles))*3*time.Millisecond, nil
 }
 
@@ -81,7 +84,12 @@ func (t *trouble) Label() health.State {
 }
 
 // troublesSince returns the troubles that last, or ended after the given time, newest first.
-func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
+func (s *snapshot) troublesSince(from time.Time) []*trouble {
+	all := kept.Result(s.summaries, "troubles", []any{kept.List(s.troubles), s.nodes}, s.troubleRows)
+	return slices.DeleteFunc(slices.Clone(all), func(t *trouble) bool { return t.End != nil && t.End.AsTime().Before(from) })
+}
+
+func (s *snapshot) troubleRows() (list []*trouble) {
 	for _, t := range s.troubles {
 		name := workloadTitle(t.GetNamespace(), t.GetWorkload())
 		list = append(list, &trouble{
@@ -89,7 +97,7 @@ func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
 			End: t.GetEndTime(), Count: t.GetCount(), Causes: t.GetCauses(), namespace: t.GetNamespace(),
 		})
 	}
-	for _, n := range s.Nodes {
+	for _, n := range s.nodes.Sorted {
 		for _, t := range n.GetStatus().GetTroubles() {
 			isScaleIn := health.IsRetired(n.Node) && t.GetEndTime() == nil
 			if state := health.OfNodeTrouble(t); state.IsProblem() && !isScaleIn {
@@ -101,13 +109,14 @@ func (s *snapshot) troublesSince(from time.Time) (list []*trouble) {
 			}
 		}
 	}
-	list = slices.DeleteFunc(list, func(t *trouble) bool { return t.End != nil && t.End.AsTime().Before(from) })
+	for _, t := range list {
+		t.words = sync.OnceValue(t.findWords)
+	}
 	slices.SortStableFunc(list, func(a, b *trouble) int { return b.State.Since.AsTime().Compare(a.State.Since.AsTime()) })
 	return list
 }
 
-// troubleWords returns more text in which the filter searches for a trouble.
-func troubleWords(t *trouble) string {
+func (t *trouble) findWords() string {
 	words := []string{t.Filter}
 	for _, c := range t.Causes {
 		words = append(words, c.GetReason(), c.GetMessage(), c.GetAnswer(), "node="+c.GetNode())
@@ -115,12 +124,12 @@ func troubleWords(t *trouble) string {
 			words = append(words, "pod="+title(t.namespace, name))
 		}
 	}
-	return strings.Join(words, " ")
+	return t.searchText(words...)
 }
 
 // selectTroubles shows the newest troubles that match a filter.
 func (v *view) selectTroubles(filter string) {
-	v.Troubles = first(filtered(v.All.troublesSince(time.Time{}), filter, troubleWords), briefTroubles)
+	v.Troubles = first(filtered(v.All.troublesSince(time.Time{}), filter), briefTroubles)
 }
 
 // selectLastDay shows one row for each workload and node that had trouble in the last 24 hours. A
@@ -136,8 +145,10 @@ func (v *view) selectLastDay() {
 			shown.Others = append(shown.Others, t)
 			continue
 		}
-		byTitle[t.Title] = t
-		worst = append(worst, t)
+		// Other views share the trouble, so only a copy may get the field Others.
+		shown := new(*t)
+		byTitle[t.Title] = shown
+		worst = append(worst, shown)
 	}
 	v.Troubles = first(worst, briefTroubles)
 	v.MoreTroubles = worst[len(v.Troubles):]
@@ -159,7 +170,7 @@ func (t *trouble) OtherCauses() []*musterv1.TroubleCause {
 
 // PodLink returns the URL of a pod that a trouble names, or "" if the pod no longer exists.
 func (v *view) PodLink(t *trouble, name string) string {
-	if p := v.pods[key(t.namespace, name, "")]; p != nil {
+	if p := v.pods.Get(key(t.namespace, name, "")); p != nil {
 		return p.Link()
 	}
 	return ""

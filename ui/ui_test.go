@@ -369,6 +369,7 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 		shows("feed.atom", "<title>n000 is down</title>")
 		shows("badge/n000.svg", "n000: Down 50%")
 		shows("badge/default/n001.svg", "n001: Up 50%")
+		time.Sleep(uptimeInterval)
 		f.mu.Lock()
 		methods := strings.Join(slices.Sorted(maps.Keys(f.calls)), " ")
 		f.mu.Unlock()

@@ -149,6 +149,7 @@ type view struct {
 	// bodies has the bodies of responses that the view has shown so far, by target; see onceFor.
 	bodies map[string][]string
 
+	templates *template.Template
 	visit
 	// path is that of the request, without its first slash. formIDs is the state of newFormID.
 	path    string
@@ -201,10 +202,9 @@ func paged[T any](v *view, list []T, size int) []T {
 	return list[v.Pager.First-1 : v.Pager.Last]
 }
 
-// filtered returns the rows that contain every word of the filter, ignoring case. It searches a
-// row's title, state and labels, and the text that the callback returns. A word such as "group=web"
-// must match a whole word, so it does not find "group=webmail".
-func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
+// filtered returns the rows that contain every word of the filter, ignoring case. A word such as
+// "group=web" must match a whole word, so it does not find "group=webmail".
+func filtered[R hasRow](list []R, filter string) []R {
 	words := strings.Fields(strings.ToLower(filter))
 	if len(words) == 0 {
 		return list
@@ -215,29 +215,39 @@ func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(list), func(item R) bool {
-		r := item.base()
-		text := " " + strings.ToLower(strings.Join(append(r.Labels(), r.Title, r.State.Word, r.State.Reason, more(item)), " ")) + " "
+		text := item.base().words()
 		return slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
 	})
 }
 
-// targetWords returns more text in which the filter searches for a target: its URL, check, group,
+// matching returns the rows of one kind that match the view's filter.
+func matching[R hasRow](v *view, kind string, list []R) []R {
+	return summary(v.All, kind+" that match "+v.Filter, list, func(list []R) []R { return filtered(list, v.Filter) })
+}
+
+// searchText returns the text in which a filter searches: a row's labels, title and state, and more
+// words.
+func (r *row) searchText(more ...string) string {
+	words := slices.Concat(r.Labels(), []string{r.Title, r.State.Word, r.State.Reason}, more)
+	return " " + strings.ToLower(strings.Join(words, " ")) + " "
+}
+
+// findWords returns the text in which the filter searches for a target, with its URL, check, group,
 // nodes and zones. For a target without a group, the text has the word "group=", so that a user can
 // search for such targets.
-func targetWords(t *target) string {
-	words := []string{t.GetTarget(), "check=" + title(t.GetNamespace(), t.GetCheck()), "group=" + t.group()}
+func (t *target) findWords() string {
+	words := []string{t.GetTarget(), "check=" + title(t.GetNamespace(), t.GetCheck()), "group=" + t.group}
 	if t.GetNode() != "" {
 		words = append(words, "node="+t.GetNode())
 	}
 	for _, v := range t.GetVotes() {
 		words = append(words, "node="+v.GetNode(), "zone="+v.GetZone())
 	}
-	return strings.Join(words, " ")
+	return t.searchText(words...)
 }
 
-// nodeWords returns more text in which the filter searches for a node.
-func nodeWords(n *node) string {
-	return n.GetInfo().GetAddress() + " " + n.GetInfo().GetVersion() + " zone=" + n.Zone()
+func (n *node) findWords() string {
+	return n.searchText(n.GetInfo().GetAddress(), n.GetInfo().GetVersion(), "zone="+n.Zone())
 }
 
 func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
@@ -252,39 +262,38 @@ func (v *view) selectRows(query url.Values) {
 	case "status":
 		v.Groups = pagedGroups(v, v.Checks)
 		v.Range = selectRange(nil, "30d")
-		v.Axis = chart.NewWideAxis(v.Time, v.Began, v.hasAllTransitions)
+		v.Axis = chart.NewWideAxis(v.Time, v.Began, !v.Incomplete)
 		v.PastOutages = first(v.PastOutages, publicOutages)
 	case "overview":
 		v.Problems = paged(v, v.Problems, pageRows/2)
 		v.selectLastDay()
-		targets := filtered(v.Targets, v.Filter, targetWords)
-		v.Groups = overviewGroups(targets, v.Filter == "" && len(targets) > maxUnfolded)
+		targets := matching(v, "targets", v.Targets)
+		v.Groups = v.overviewGroups(targets)
 		v.selectAxis()
-		v.Grid = v.All.newGrid(targets, "", "")
-		v.Grid.SortRows(overviewRows)
-		v.Grid.Show(first(v.Grid.Rows, overviewRows))
+		grid := v.newGrid(targets, "", "", overviewRows)
+		v.Grid = grid.Show(first(grid.Rows, overviewRows))
 		v.Nodes, v.Failovers = first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
-		v.Groups = pagedGroups(v, filtered(v.Targets, v.Filter, targetWords))
+		v.Groups = pagedGroups(v, matching(v, "targets", v.Targets))
 		v.selectAxis()
 	case "places":
-		v.Grid = v.All.newGrid(filtered(v.Targets, v.Filter, targetWords), query.Get("by"), query.Get("zone"))
-		v.Grid.SortRows(pageRows)
-		v.Grid.Show(paged(v, v.Grid.Rows, pageRows))
+		grid := v.newGrid(matching(v, "targets", v.Targets), query.Get("by"), query.Get("zone"), pageRows)
+		v.Grid = grid.Show(paged(v, grid.Rows, pageRows))
 	case "target":
 		history := v.Object.(*target).GetHistory()
 		v.Axis = chart.NewWideAxis(v.Time, plainTime(history.GetCreateTime()), history.GetTransitionsSince() == nil)
 	case "outages":
 		v.Range = selectRange(query, "30d")
-		v.Outages = paged(v, filtered(v.outagesSince(v.Time.Add(-v.Range.Length)), v.Filter, outageWords), pageRows/2)
+		v.Outages = paged(v, filtered(v.outagesSince(v.Time.Add(-v.Range.Length)), v.Filter), pageRows/2)
 	case "troubles":
 		v.Range = selectRange(query, "30d")
-		v.Troubles = paged(v, filtered(v.troublesSince(v.Time.Add(-v.Range.Length)), v.Filter, troubleWords), pageRows/2)
+		v.Troubles = paged(v, filtered(v.troublesSince(v.Time.Add(-v.Range.Length)), v.Filter), pageRows/2)
 	case "nodes":
-		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, nodeWords), nodesPerPage)
+		v.Nodes = paged(v, matching(v, "nodes", v.Nodes), nodesPerPage)
 	case "pods":
-		pods := filtered(v.Pods, v.Filter, v.podWords)
-		v.Groups, v.Pods = workloads(pods), paged(v, pods, pageRows)
+		pods := matching(v, "pods", v.Pods)
+		v.Groups = summary(v.All, "workloads that match "+v.Filter, pods, workloads)
+		v.Pods = paged(v, pods, pageRows)
 		if v.Filter != "" {
 			v.selectTroubles(v.Filter)
 		}
@@ -294,12 +303,12 @@ func (v *view) selectRows(query url.Values) {
 		v.Failovers = paged(v, v.Failovers, pageRows/4)
 	case "node":
 		n := v.Object.(*node)
-		v.Pods = paged(v, n.Bound, pageRows)
-		v.Votes = first(slices.Concat(n.Failing, n.Others), pageRows/2)
+		v.Pods = paged(v, v.PodsOn(n), pageRows)
+		v.Votes = v.firstVotes(n)
 		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetFrom() == n.Title })
 	case "pod":
 		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetUid() == v.Object.(*pod).GetMeta().GetUid() })
-		v.selectTroubles("workload=" + v.topWorkload(v.Object.(*pod)))
+		v.selectTroubles("workload=" + v.Object.(*pod).topWorkload)
 	case "missing":
 		// The link in an alert or a failover can outlive its pod.
 		if v.path == "pod" {
@@ -318,18 +327,31 @@ func (v *view) selectAxis() {
 type hasBar interface {
 	hasRow
 	barTargets() []*musterv1.CheckTarget
+	barPast() chart.Past
 }
 
 func (t *target) barTargets() []*musterv1.CheckTarget      { return []*musterv1.CheckTarget{t.CheckTarget} }
 func (c *publicCheck) barTargets() []*musterv1.CheckTarget { return c.targets }
 
-// Bar draws the verdicts of a row on the view's axis. Old data says nothing about the time since
-// the last contact.
+func (t *target) barPast() chart.Past      { return t.past }
+func (c *publicCheck) barPast() chart.Past { return c.past }
+
+// Bar draws the verdicts of a row on the view's axis.
 func (v *view) Bar(r hasBar) chart.Strip {
+	present := r.base().State
 	if v.Stale != nil {
-		return chart.VerdictBar(v.Axis, v.Contact, r.barTargets(), health.State{Level: health.Unknown, Word: "Unknown"})
+		present = health.State{Level: health.Unknown, Word: "Unknown"}
 	}
-	return chart.VerdictBar(v.Axis, v.Time, r.barTargets(), r.base().State)
+	return chart.VerdictBar(v.Axis, v.barEnd(), r.barTargets(), present)
+}
+
+// barEnd returns the time until which the latest verdicts have lasted. Old data says nothing about
+// the time since the last contact.
+func (v *view) barEnd() time.Time {
+	if v.Stale != nil {
+		return v.Contact
+	}
+	return v.Time
 }
 
 // IsYoung reports whether the oldest target is younger than the view's range.
@@ -353,7 +375,7 @@ func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
 // IsUnderWay reports whether the pod of a failover still waits to become ready. The record alone
 // can't tell: it stays incomplete after a takeover, a second move or a deletion.
 func (v *view) IsUnderWay(f *musterv1.Failover) bool {
-	p := v.pods[key(f.GetNamespace(), f.GetPod(), "")]
+	p := v.pods.Get(key(f.GetNamespace(), f.GetPod(), ""))
 	if p == nil || p.GetMeta().GetUid() != f.GetUid() || p.GetNode() != f.GetTo() {
 		return false
 	}
@@ -370,17 +392,17 @@ func (v *view) IsUnderWay(f *musterv1.Failover) bool {
 func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.Values) {
 	namespace, name := cmp.Or(query.Get("namespace"), "default"), query.Get("name")
 	id := key(namespace, name, check.TargetName(query.Get("target"), query.Get("node")))
-	t := v.targets[id]
-	checkSpec := v.checks[key(namespace, name, "")].GetSpec()
+	t := v.targets.Get(id)
+	checkSpec := v.checks.Get(key(namespace, name, "")).GetSpec()
 	urls := checkSpec.GetTargets()
 	hasSeveral := len(urls) > 1 || checkSpec.GetFrom().GetEachNode()
 	// The link in an alert may have a target's old URL. If the check has only one target, show that
 	// one.
 	if t == nil && len(urls) == 1 {
-		t = v.targets[key(namespace, name, check.TargetName(urls[0], query.Get("node")))]
+		t = v.targets.Get(key(namespace, name, check.TargetName(urls[0], query.Get("node"))))
 	}
-	n := v.nodes[key("", name, "")]
-	p := v.pods[id]
+	n := v.nodes.Get(key("", name, ""))
+	p := v.pods.Get(id)
 	get := func(view string, s health.State, needs parts) *details {
 		if v.Unreachable {
 			needs = nil
@@ -395,7 +417,7 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 		v.Name = "checks"
 		query.Set("q", cmp.Or(query.Get("q"), "check="+title(namespace, name)))
 	case v.Name == "node" && n != nil:
-		v.Object, v.Details = n, get("node "+name, n.State, nodeParts(n))
+		v.Object, v.Details = n, get("node "+name, n.State, nodeParts(n, v.PodsOn(n)))
 	case v.Name == "pods" && len(v.Pods) > 0 && len(v.Pods) <= maxProbedPods:
 		v.Details = get("pods", health.State{}, parts{"Probes": probesOf(nil)})
 	case v.Name == "pod" && p != nil:

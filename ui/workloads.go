@@ -15,21 +15,6 @@ import (
 // maxProbes.
 const maxProbedPods, maxProbes = 500, 2000
 
-// Workload returns the pod's owner as KIND/NAME, or "" if it has none.
-func (p *pod) Workload() string {
-	owner := p.GetMeta().GetOwner()
-	if owner == nil {
-		return ""
-	}
-	return workloadTitle(p.GetMeta().GetNamespace(), owner.GetKind()+"/"+owner.GetName())
-}
-
-// topWorkload is like Workload, but returns the CronJob of a Job.
-func (s *snapshot) topWorkload(p *pod) string {
-	kind, name := s.topOwner("Pod", p.GetMeta())
-	return workloadTitle(p.GetMeta().GetNamespace(), kind+"/"+name)
-}
-
 // workloadTitle returns the page's name for KIND/NAME: "deployment/web", or "deployment/shop/web"
 // in the namespace shop.
 func workloadTitle(namespace, workload string) string {
@@ -40,9 +25,8 @@ func workloadTitle(namespace, workload string) string {
 // workloadLink returns the URL of the pods and troubles of the workload with this title.
 func workloadLink(title string) string { return link("pods", "q", "workload="+title) }
 
-// podWords returns more text in which the filter searches for a pod.
-func (s *snapshot) podWords(p *pod) string {
-	return p.GetNode() + " workload=" + p.Workload() + " workload=" + s.topWorkload(p)
+func (p *pod) findWords() string {
+	return p.searchText(p.GetNode(), "workload="+p.Workload, "workload="+p.topWorkload)
 }
 
 // workloads returns the first maxGroups owners of a sorted list of pods. So those with problems
@@ -50,7 +34,7 @@ func (s *snapshot) podWords(p *pod) string {
 func workloads(pods []*pod) (list []*group[*pod]) {
 	byName := map[string]*group[*pod]{}
 	for _, p := range pods {
-		name := p.Workload()
+		name := p.Workload
 		if byName[name] == nil && name != "" && len(list) < maxGroups {
 			byName[name] = &group[*pod]{Label: name}
 			list = append(list, byName[name])

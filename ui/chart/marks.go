@@ -49,10 +49,19 @@ type Strip struct {
 	Axis Axis
 }
 
-// HTML returns the marks of a bar as HTML. It builds the text directly, because a page has
+// HTML returns a bar as HTML. It builds the text directly, because a page has
 // thousands of marks, and a template would be several times slower.
 func (s Strip) HTML() template.HTML {
 	var b strings.Builder
+	b.WriteString(`<div class="marks`)
+	if s.Axis.N > 0 {
+		b.WriteString(" timed")
+	}
+	b.WriteString(`" role="img" aria-label="` + template.HTMLEscapeString(s.Label) + `"`)
+	if s.Axis.N > 0 && s.Axis.Days() == 0 {
+		fmt.Fprintf(&b, ` data-start="%s" data-step="%.0f"`, s.Axis.Start.UTC().Format(time.RFC3339), s.Axis.Step.Seconds())
+	}
+	b.WriteString(">")
 	for _, m := range s.Marks {
 		b.WriteString(`<i class="` + m.Level.String())
 		if m.Hollow {
@@ -63,6 +72,7 @@ func (s Strip) HTML() template.HTML {
 		}
 		b.WriteString(`"></i>`)
 	}
+	b.WriteString("</div>")
 	return template.HTML(b.String())
 }
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/ui/health"
 	"github.com/musterhq/muster/ui/phrase"
 )
@@ -48,11 +47,10 @@ type LostNode struct {
 
 // Cluster is what a grid is made from.
 type Cluster struct {
-	// Targets must be sorted with the problems first.
-	Targets []Target
+	// Targets come from [NewRow], and must be sorted with the problems first.
+	Targets []*Row
 	// Lost has the failing nodes by name.
-	Lost      map[string]LostNode
-	Latencies Latencies
+	Lost map[string]LostNode
 }
 
 // Grid is a table of targets by place.
@@ -67,6 +65,10 @@ type Grid struct {
 	Rows   []*Row
 	// Pushes counts the push checks, which the grid leaves out because no node probes them.
 	Pushes int
+
+	// byNode has the place of each node.
+	byNode map[string]*Place
+	lost   map[string]LostNode
 }
 
 // Place is a column of the grid.
@@ -90,9 +92,13 @@ type Place struct {
 // embedded target is the worst of them.
 type Row struct {
 	*Target
-	// Cells has one entry for each column. It is nil until Grid.Show has run.
-	Cells []Cell
-	votes []placedVote
+	// Cells has one entry for each column. It is set only in the result of Grid.Show.
+	Cells            []Cell
+	votes            []placedVote
+	level            health.Level
+	isPush, eachNode bool
+	// blamesPlace is true if a failing vote is the fault of its place.
+	blamesPlace bool
 }
 
 // Cell shows the worst vote of a place for a target. Class is empty if the place does not probe the
@@ -106,9 +112,10 @@ type Cell struct {
 
 // NewGrid arranges the targets by place. The parameter by is "node" or "zone". With any other
 // value, the places are zones if the nodes are too many. If zone is set, the grid has only the
-// targets that this zone probes, and compares its nodes with the rest.
-func NewGrid(c Cluster, by, zone string) *Grid {
-	g := &Grid{Zone: zone}
+// targets that this zone probes, and compares its nodes with the rest. room is the number of rows
+// that the view can show at once.
+func NewGrid(c Cluster, by, zone string, room int) *Grid {
+	g := &Grid{Zone: zone, lost: c.Lost, byNode: map[string]*Place{}}
 	g.addRows(c.Targets)
 	zones := g.zonesOfNodes()
 	sizes := map[string]int{}
@@ -125,50 +132,47 @@ func NewGrid(c Cluster, by, zone string) *Grid {
 		for name, size := range sizes {
 			places[name] = &Place{Name: name, Note: phrase.Counted(size, "node")}
 		}
+		for node, name := range zones {
+			g.byNode[node] = places[name]
+		}
 	} else {
-		places = g.nodePlaces(zones, c.Lost)
+		places = g.nodePlaces(zones)
+		g.byNode = places
 	}
 	for _, r := range g.Rows {
-		for i := range r.votes {
-			name := r.votes[i].vote.GetNode()
-			if g.ByZone {
-				name = zones[name]
-			}
-			r.votes[i].place = places[name]
-			r.votes[i].level = placeLevel(r.votes[i].vote, c.Lost)
-		}
-		r.compare(c.Latencies)
+		g.count(r)
 	}
 	g.selectColumns(slices.Collect(maps.Values(places)))
+	g.sortRows(room)
 	return g
 }
 
-func zoneOf(v *musterv1.NodeVote) string { return cmp.Or(v.GetZone(), noZone) }
-
-func (g *Grid) addRows(targets []Target) {
+func (g *Grid) addRows(targets []*Row) {
 	type rowID struct{ namespace, check, url string }
-	eachNode := map[rowID]*Row{}
-	for i := range targets {
-		t := &targets[i]
-		if check.HandlerOf(t.GetTarget()) == check.HandlerPush {
+	idOf := func(r *Row) rowID { return rowID{r.GetNamespace(), r.GetCheck(), r.GetTarget()} }
+	eachNode := map[rowID][]*Row{}
+	g.Rows = make([]*Row, 0, len(targets))
+	for _, r := range targets {
+		switch {
+		case r.isPush:
 			g.Pushes++
-			continue
-		}
-		id := rowID{t.GetNamespace(), t.GetCheck(), t.GetTarget()}
-		r := eachNode[id]
-		if r == nil || t.GetNode() == "" {
-			r = &Row{Target: t, votes: make([]placedVote, 0, len(t.GetVotes()))}
+		case r.eachNode:
+			id := idOf(r)
+			if eachNode[id] == nil {
+				g.Rows = append(g.Rows, r)
+			}
+			eachNode[id] = append(eachNode[id], r)
+		default:
 			g.Rows = append(g.Rows, r)
 		}
-		if t.GetNode() != "" {
-			eachNode[id] = r
-		}
-		for _, v := range t.GetVotes() {
-			r.votes = append(r.votes, placedVote{target: t, vote: v})
+	}
+	for i, r := range g.Rows {
+		if r.eachNode {
+			g.Rows[i] = joinRows(eachNode[idOf(r)])
 		}
 	}
 	if g.Zone != "" {
-		inZone := func(v placedVote) bool { return zoneOf(v.vote) == g.Zone }
+		inZone := func(v placedVote) bool { return v.zone == g.Zone }
 		g.Rows = slices.DeleteFunc(g.Rows, func(r *Row) bool { return !slices.ContainsFunc(r.votes, inZone) })
 	}
 }
@@ -177,8 +181,8 @@ func (g *Grid) addRows(targets []Target) {
 func (g *Grid) zonesOfNodes() map[string]string {
 	zones := map[string]string{}
 	for _, r := range g.Rows {
-		for _, v := range r.votes {
-			zones[v.vote.GetNode()] = zoneOf(v.vote)
+		for i := range r.votes {
+			zones[r.votes[i].node] = r.votes[i].zone
 		}
 	}
 	return zones
@@ -186,7 +190,7 @@ func (g *Grid) zonesOfNodes() map[string]string {
 
 // nodePlaces returns a place for each node that votes. A lost node has given its targets to others,
 // and gets an empty column.
-func (g *Grid) nodePlaces(zones map[string]string, lost map[string]LostNode) map[string]*Place {
+func (g *Grid) nodePlaces(zones map[string]string) map[string]*Place {
 	places := map[string]*Place{}
 	add := func(name, zone string) {
 		places[name] = &Place{Name: name, zone: zone, shared: g.Zone != "" && zone != g.Zone}
@@ -197,7 +201,7 @@ func (g *Grid) nodePlaces(zones map[string]string, lost map[string]LostNode) map
 	for name, zone := range zones {
 		add(name, zone)
 	}
-	for name, n := range lost {
+	for name, n := range g.lost {
 		if places[name] == nil {
 			add(name, cmp.Or(n.Zone, noZone))
 		}
@@ -282,17 +286,17 @@ func (g *Grid) addSharedColumn(all []*Place) {
 	g.Places = append(g.Places, others)
 }
 
-// SortRows puts the problems first, and then the rows in which a place disagrees. The order of the
+// sortRows puts the problems first, and then the rows in which a place disagrees. The order of the
 // other rows stays the same while the latencies change, unless the view has no room for all rows.
 // The rows with a slow place then follow.
-func (g *Grid) SortRows(room int) {
+func (g *Grid) sortRows(room int) {
 	const problem, disagreement, slow, inOwnColumn, other = 0, 1, 2, 3, 4
 	crowded := len(g.Rows) > room
 	var ranks [other + 1][]*Row
 	for _, r := range g.Rows {
 		rank := other
-		for _, v := range r.votes {
-			switch {
+		for i := range r.votes {
+			switch v := g.locate(&r.votes[i]); {
 			case v.level >= health.Warning:
 				rank = min(rank, disagreement)
 			case crowded && v.times > 0:
@@ -301,7 +305,7 @@ func (g *Grid) SortRows(room int) {
 				rank = min(rank, inOwnColumn)
 			}
 		}
-		if r.State.Level >= health.Warning {
+		if r.level >= health.Warning {
 			rank = problem
 		}
 		ranks[rank] = append(ranks[rank], r)
@@ -309,16 +313,21 @@ func (g *Grid) SortRows(room int) {
 	g.Rows = slices.Concat(ranks[:]...)
 }
 
-// Show keeps only the given rows, and fills their cells.
-func (g *Grid) Show(rows []*Row) {
-	g.Rows = rows
+// Show returns a copy of the grid that has only the given rows, with their cells.
+func (g *Grid) Show(rows []*Row) *Grid {
+	shown := *g
+	shown.Rows = nil
 	for _, r := range rows {
-		columns := make([][]placedVote, len(g.Places))
-		for _, v := range r.votes {
+		columns := make([][]gridVote, len(g.Places))
+		for i := range r.votes {
+			v := g.locate(&r.votes[i])
 			columns[v.place.column] = append(columns[v.place.column], v)
 		}
+		filled := *r
 		for _, votes := range columns {
-			r.Cells = append(r.Cells, newCell(votes))
+			filled.Cells = append(filled.Cells, newCell(votes))
 		}
+		shown.Rows = append(shown.Rows, &filled)
 	}
+	return &shown
 }

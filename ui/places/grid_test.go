@@ -45,18 +45,17 @@ func placed(line string) *musterv1.CheckTarget {
 func clusterOf(lines ...string) (c Cluster) {
 	for _, line := range lines {
 		t := placed(line)
-		c.Targets = append(c.Targets, Target{CheckTarget: t, Title: t.GetCheck(), State: health.OfTarget(t)})
+		c.Targets = append(c.Targets, NewRow(&Target{CheckTarget: t, Title: t.GetCheck(), State: health.OfTarget(t)}, nil))
 	}
-	slices.SortStableFunc(c.Targets, func(a, b Target) int { return int(b.State.Level - a.State.Level) })
+	slices.SortStableFunc(c.Targets, func(a, b *Row) int { return int(b.State.Level - a.State.Level) })
 	return c
 }
 
 // gridText returns the heading and the first rows of a grid. A place has its numbers of failing and
 // slow votes.
 func gridText(c Cluster, by, zone string, room int) []string {
-	g := NewGrid(c, by, zone)
-	g.SortRows(room)
-	g.Show(g.Rows[:min(room, len(g.Rows))])
+	g := NewGrid(c, by, zone, room)
+	g = g.Show(g.Rows[:min(room, len(g.Rows))])
 	var heading []string
 	for _, p := range g.Places {
 		heading = append(heading, strings.TrimSpace(fmt.Sprintf("%s %d %d %s", p.Name, p.Failing, p.Slow, p.State.Word)))
@@ -111,7 +110,7 @@ func TestGridShowsABadPlaceAsAColumnAndAnOutageAsARow(t *testing.T) {
 func TestGridKeepsALostNodeAndLeavesOutJobs(t *testing.T) {
 	c := clusterOf("job Down", "x Up a=20", "y Up a=20 b=suspect")
 	c.Lost = map[string]LostNode{"b": {State: health.State{Level: health.Failing, Word: "Lost"}}}
-	c.Targets[0].Target = "push://job"
+	c.Targets[0] = NewRow(&Target{CheckTarget: &musterv1.CheckTarget{Target: "push://job"}}, nil)
 	want := []string{"b 0 0 Lost, a 0 0", "x: , 20ms", "y: no vote, 20ms"}
 	if got := gridText(c, "", "", 100); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -137,7 +136,7 @@ func TestGridOfManyNodesBeginsWithTheBadOneAndLosesNoVote(t *testing.T) {
 		if got := gridText(c, by, "", 6); !strings.HasPrefix(got[0], want) || !strings.HasPrefix(got[1], "t075: Fail") {
 			t.Errorf("by %q: got %q", by, got)
 		}
-		g, votes := NewGrid(c, by, ""), 0
+		g, votes := NewGrid(c, by, "", 6), 0
 		for _, p := range g.Places {
 			votes += p.Votes
 		}

@@ -8,28 +8,8 @@ import (
 	"github.com/musterhq/muster/ui/health"
 )
 
-// Latencies has the durations of the last passing attempts of each vote. A vote has only its latest
-// attempt, so the caller collects them from one list of targets to the next.
-type Latencies map[voteID]recent
-
-// voteID identifies the vote of one node for one target. targetNode is set only with eachNode.
-type voteID struct{ namespace, check, target, targetNode, voter string }
-
-func idOf(t *musterv1.CheckTarget, v *musterv1.NodeVote) voteID {
-	return voteID{t.GetNamespace(), t.GetCheck(), t.GetTarget(), t.GetNode(), v.GetNode()}
-}
-
-// Add stores the latest attempts of a target's votes, together with the ones that earlier has of
-// the same votes.
-func (l Latencies) Add(t *musterv1.CheckTarget, earlier Latencies) {
-	for _, v := range t.GetVotes() {
-		id := idOf(t, v)
-		l[id] = earlier[id].with(v.GetCause())
-	}
-}
-
 // recent has the durations of the last passing attempts of one vote, newest first. Unused entries
-// are 0.
+// are 0. A vote has only its latest attempt, so each version of a row passes them to the next.
 type recent struct {
 	newest time.Time
 	took   [3]time.Duration
