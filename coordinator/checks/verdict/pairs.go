@@ -28,14 +28,6 @@ func compareTargets(target *targetState, id TargetID) int {
 	return cmp.Or(cmp.Compare(target.node, id.Node), cmp.Compare(target.url, id.URL))
 }
 
-// target returns one of the check's targets, or nil.
-func (c *checkState) target(id TargetID) *targetState {
-	if i, found := slices.BinarySearchFunc(c.targets, id, compareTargets); found {
-		return c.targets[i]
-	}
-	return nil
-}
-
 // targetsOn returns the targets that have the given node in their ID. The result must not be
 // modified.
 func (c *checkState) targetsOn(node string) []*targetState {
@@ -128,7 +120,7 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 	}
 	var targets []*targetState
 	for _, id := range targetIDs(c.Check, nodes) {
-		target := c.target(id)
+		target := t.target(id)
 		if target == nil {
 			target = t.newTarget(c, id, nil, now)
 			t.renewHandle(target)

@@ -44,12 +44,7 @@ func (t *Table) targetsOf(name spec.ObjectName) []*targetState {
 	return nil
 }
 
-func (t *Table) target(id TargetID) *targetState {
-	if check := t.checks[id.Check]; check != nil {
-		return check.target(id)
-	}
-	return nil
-}
+func (t *Table) target(id TargetID) *targetState { return t.targets[id] }
 
 // Target returns the current state of a target, or nil if it does not exist. The attempts in it
 // must not be modified.

@@ -35,8 +35,9 @@ type Table struct {
 	changes  Changes
 	// touched is the next result of TakeTouched.
 	touched map[TargetID]bool
-	// order has all targets by TargetID.SortKey.
-	order ordered.Index[TargetID]
+	// targets has all targets. order has their IDs by TargetID.SortKey.
+	targets map[TargetID]*targetState
+	order   ordered.Index[TargetID]
 
 	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table
 	// has maxTargets targets.
@@ -122,6 +123,7 @@ type checkState struct {
 func New() *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{},
+		targets:   map[TargetID]*targetState{},
 		unsettled: map[spec.ObjectName]*checkState{}, unsettledTargets: map[*targetState]bool{}, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
 		awake: map[*targetState]bool{}, verdicts: map[check.Verdict]int{}, touched: map[TargetID]bool{},
@@ -275,6 +277,7 @@ func (t *Table) renewHandle(target *targetState) {
 	t.lastHandle++
 	target.handle = t.lastHandle
 	t.handles[target.handle] = target
+	t.targets[target.id()] = target
 }
 
 // remove deletes a target with its history, except for its monthly totals. The caller takes it out
@@ -282,6 +285,7 @@ func (t *Table) renewHandle(target *targetState) {
 func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
 	t.setShare(target, share{})
+	delete(t.targets, target.id())
 	t.order.Delete(target.id().SortKey())
 	t.Series.Release(&target.position)
 	t.Archive.HoldRemoved(t.snapshot(target.id(), target.past, targets, now))
