@@ -101,7 +101,7 @@ func (t *targetState) confirmedFailure(vote *voteState) failure {
 	confirmed := failureOf(vote.cause)
 	first := max(0, len(vote.recent)-int(t.check.Spec.Probe.FailureThreshold))
 	for i := first; i < len(vote.recent); i++ {
-		if earlier := failureOf(vote.recent.at(i)); earlier != noFailure {
+		if earlier := failureOf(vote.recent.similarTo(i)); earlier != noFailure {
 			confirmed = min(confirmed, earlier)
 		}
 	}

@@ -202,11 +202,7 @@ func (r *recentAttempts) add(attempt *check.Attempt, nodes int) {
 // at returns the attempt with an index. It lacks the durations of the phases.
 func (r *recentAttempts) at(i int) *check.Attempt {
 	recent := *r
-	next := i
-	for recent[next].rest == nil {
-		next++
-	}
-	attempt := withoutTimes(*recent[next].rest)
+	attempt := withoutTimes(*r.similarTo(i))
 	attempt.Time = time.Unix(0, recent[i].unixNano)
 	attempt.Duration = recent[i].duration
 	return &attempt
@@ -220,6 +216,16 @@ func (r *recentAttempts) lastFailure() time.Time {
 		}
 	}
 	return time.Time{}
+}
+
+// similarTo returns an attempt that differs from the one with an index only in its times. It must
+// not be modified.
+func (r *recentAttempts) similarTo(i int) *check.Attempt {
+	recent := *r
+	for recent[i].rest == nil {
+		i++
+	}
+	return recent[i].rest
 }
 
 func withoutTimes(attempt check.Attempt) check.Attempt {
