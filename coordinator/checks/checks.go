@@ -90,8 +90,8 @@ type Checks struct {
 	deps Deps
 	// woken wakes Run, transitioned wakes reportChanges, and outpostChanged wakes judgeOutposts.
 	woken, transitioned, outpostChanged chan struct{}
-	// scraping is a semaphore for compressedMetrics.
-	scraping chan struct{}
+	// scraping is a semaphore for compressedMetrics, and turn one for doInTurn.
+	scraping, turn chan struct{}
 	// invalid limits the rate of log lines about invalid reports.
 	invalid telemetry.LineLimiter
 	// live passes each new probe attempt to the callers of Tail.
@@ -161,6 +161,7 @@ func New(deps Deps) *Checks {
 		transitioned:   make(chan struct{}, 1),
 		outpostChanged: make(chan struct{}, 1),
 		scraping:       make(chan struct{}, 1),
+		turn:           make(chan struct{}, 1),
 		synced:         map[store.Family]*store.View{},
 		streams:        map[string]*stream{},
 		staleNodes:     map[string]bool{},
@@ -205,7 +206,7 @@ func (c *Checks) Run(ctx context.Context) error {
 			}
 		})
 		for tickDue {
-			c.Do(func(table *verdict.Table, now time.Time) { tickDue = table.ContinueTick(now) })
+			c.doInTurn(nil, func(table *verdict.Table, now time.Time) { tickDue = table.ContinueTick(now) })
 		}
 		select {
 		case <-ctx.Done():
@@ -247,6 +248,17 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 	}
 	f(c.table, now)
 	c.publishLocked()
+}
+
+// doInTurn is like doFor, for work that evaluates up to a thousand targets.
+//
+// In a large outage, each stream has such work at all times. A list takes the lock hundreds of
+// times, and must not wait for all streams every time. So only one of them competes for the lock.
+// Long ticks share their queue, or they would delay the votes until these expire.
+func (c *Checks) doInTurn(stream *stream, f func(table *verdict.Table, now time.Time)) {
+	c.turn <- struct{}{}
+	defer func() { <-c.turn }()
+	c.doFor(stream, f)
 }
 
 // Targets returns the current state of a check's targets, sorted by node and URL. It is empty if

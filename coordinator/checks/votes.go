@@ -219,7 +219,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)
 		}
-		c.doFor(stream, func(table *verdict.Table, now time.Time) {
+		c.doInTurn(stream, func(table *verdict.Table, now time.Time) {
 			if c.streams[stream.node] != stream {
 				return
 			}
