@@ -20,6 +20,9 @@ const (
 	// It corresponds to about 700 agents. With more agents, frequent collections would delay the
 	// lease renewals.
 	maxLeanGoroutines = 5000
+	// costlyScan is the size of the heap's part with pointers, in bytes, from which a collection
+	// takes about a second of CPU time. Under load, such a heap gets costlyGCPercent.
+	costlyScan, costlyGCPercent = 384 << 20, 100
 	// takeoverGCPercent is the GOGC value just after this coordinator has become the leader. The
 	// high value usually postpones the next garbage collection until all nodes have renewed their
 	// leases.
@@ -38,6 +41,8 @@ const (
 //     GOGC is steadyGCPercent.
 //   - Resting: the process has allocated little. GOGC is leanGCPercent, which is cheap with so
 //     little garbage.
+//   - Costly: the heap has reached costlyScan. GOGC is costlyGCPercent. With a lower value,
+//     collections would run without a break during a large outage, and delay Raft's heartbeats.
 //   - Growing: the process has allocated much, and the live heap is above its average. GOGC is
 //     leanGCPercent. That costs CPU time, but it saves memory permanently. Go never moves objects,
 //     so the gaps that garbage leaves between new records could never be returned to the kernel.
@@ -53,11 +58,12 @@ type pacer struct {
 	takeover int
 }
 
-// observe must be called once per paceInterval. Its arguments are the bytes of the live heap, the
-// bytes of all allocations so far, and the goroutines per CPU. It returns the value for GOGC.
+// observe must be called once per paceInterval. Its arguments are the bytes of the live heap and of
+// its part with pointers, the bytes of all allocations so far, and the goroutines per CPU. It
+// returns the value for GOGC.
 // release is true if a large burst of allocations has just ended, so that it is worth returning
 // free memory to the kernel.
-func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, release bool) {
+func (p *pacer) observe(live, scanned, allocated uint64, goroutines int) (percent int, release bool) {
 	recent := allocated - p.allocated
 	p.allocated = allocated
 	p.burst += recent
@@ -70,6 +76,9 @@ func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, re
 	resting := recent < live/16
 	growing := recent > live/4 && live > p.average+p.average/32
 	smallOrCrowded := live < minLeanHeap || goroutines > maxLeanGoroutines
+	if !smallOrCrowded && !resting && scanned >= costlyScan {
+		return costlyGCPercent, false
+	}
 	busy := !resting && !growing
 	if smallOrCrowded || busy {
 		return steadyGCPercent, false
@@ -84,10 +93,13 @@ func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, re
 // pace sets GOGC to the value that pacer.observe chooses, and schedules itself to run again after
 // paceInterval.
 func (h *Heap) pace() {
-	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/gogc:percent"}}
+	heap := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/gogc:percent"}, {Name: "/gc/scan/heap:bytes"},
+	}
 	metrics.Read(heap)
+	goroutines := runtime.NumGoroutine() / runtime.GOMAXPROCS(0)
 	h.mu.Lock()
-	percent, release := h.pacer.observe(heap[0].Value.Uint64(), heap[1].Value.Uint64(), runtime.NumGoroutine()/runtime.GOMAXPROCS(0))
+	percent, release := h.pacer.observe(heap[0].Value.Uint64(), heap[3].Value.Uint64(), heap[1].Value.Uint64(), goroutines)
 	// Call SetGCPercent only if the value changes, because each call stops the world.
 	if uint64(percent) != heap[2].Value.Uint64() {
 		debug.SetGCPercent(percent)

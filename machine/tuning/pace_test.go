@@ -14,7 +14,7 @@ func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 			live += growth << 20
 			allocated += (growth + garbage) << 20
 			var release bool
-			percent, release = p.observe(live, allocated, goroutines)
+			percent, release = p.observe(live, 0, allocated, goroutines)
 			if release {
 				releases++
 			}
@@ -36,4 +36,13 @@ func TestOnlyALargeHeapThatGrowsOrRestsIsKeptLean(t *testing.T) {
 	phase("rest after the takeover", 100, 0, 10, leanGCPercent, 1)
 	goroutines = maxLeanGoroutines + 1
 	phase("growth with many agents per CPU", 20, 10, 200, steadyGCPercent, 0)
+}
+
+func TestHeapWithManyPointersIsCollectedRarelyOnlyUnderLoad(t *testing.T) {
+	var p pacer
+	for _, want := range []int{costlyGCPercent, leanGCPercent} {
+		if got, _ := p.observe(costlyScan, costlyScan, costlyScan, 1); got != want {
+			t.Errorf("GOGC is %d, want %d", got, want)
+		}
+	}
 }
