@@ -23,6 +23,10 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
+// pastsPerLock limits the targets that are read in one hold of the table's lock, to about 5 ms. In
+// a large outage, all targets change, and each hold first waits longer than that.
+const pastsPerLock = 4000
+
 // outageSource is a target or a workload that has outages. It is never modified.
 type outageSource struct {
 	// The id of a workload has only its namespace, and a name such as "deployment/web" as the URL.
@@ -143,15 +147,23 @@ func (o *outageOrder) markStale(c *checks.Checks) {
 // updateTargets brings the targets of a range up to date.
 func (o *outageOrder) updateTargets(c *checks.Checks, keys ordered.Range) {
 	o.markStale(c)
-	read := func(t *verdict.Table, id verdict.TargetID, _ time.Time) (*outageSource, bool) {
-		outline, _ := t.Outline(id)
-		return &outageSource{id: id, outline: outline, past: t.Past(id)}, true
+	var stale []*outageSource
+	for _, id := range o.stale.Scan(keys) {
+		stale = append(stale, &outageSource{id: id})
 	}
-	stale := o.stale.Scan(keys)
 	if keys.Prefix == "" {
 		o.stale = ordered.Index[verdict.TargetID]{} // quicker than deleting each
 	}
-	for key, source := range checks.Read(c, stale, read) {
+	for batch := range slices.Chunk(stale, pastsPerLock) {
+		c.Do(func(t *verdict.Table, _ time.Time) {
+			for _, source := range batch {
+				source.outline, _ = t.Outline(source.id)
+				source.past = t.Past(source.id)
+			}
+		})
+	}
+	for _, source := range stale {
+		key := source.id.SortKey()
 		o.stale.Delete(key)
 		o.set(key, source)
 	}

@@ -11,7 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/ordered"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
+
+// maxPageTargets limits the work for a page of checks, which could otherwise read all targets of a
+// full cluster.
+const maxPageTargets = 20_000
 
 // paging has the validated paging fields of a request.
 type paging struct {
@@ -40,12 +45,13 @@ func (p paging) remaining(parts ...string) ordered.Range {
 
 // page converts the first items to messages, and returns them with the token of the next page. The
 // items must be those that match the request and follow p.after, in order. If the messages exceed
-// maxPageBytes, the page ends early, but it always has the first item.
+// maxPageBytes or reach maxPageTargets, the page ends early, but it always has the first item.
 func page[T any, M proto.Message](p paging, items iter.Seq2[string, T], convert func(T) M) (messages []M, next string) {
 	last := ""
 	bytes := 0
+	targets := 0
 	for key, item := range items {
-		if len(messages) == p.size {
+		if len(messages) == p.size || targets >= maxPageTargets {
 			return messages, tokenAfter(last)
 		}
 		message := convert(item)
@@ -54,9 +60,22 @@ func page[T any, M proto.Message](p paging, items iter.Seq2[string, T], convert 
 			return messages, tokenAfter(last)
 		}
 		messages = append(messages, message)
+		targets += summedTargets(message)
 		last = key
 	}
 	return messages, ""
+}
+
+// summedTargets returns the number of targets that were read to build a message about a check.
+func summedTargets(message proto.Message) int {
+	switch m := message.(type) {
+	case *musterv1.Check:
+		s := m.GetStatus()
+		return int(s.GetUp() + s.GetWarning() + s.GetDown() + s.GetUnknown())
+	case *musterv1.CheckReport:
+		return int(m.GetTargets())
+	}
+	return 0
 }
 
 func tokenAfter(key string) string { return base64.RawURLEncoding.EncodeToString([]byte(key)) }

@@ -354,3 +354,16 @@ func TestKeptOrdersEqualNewOnesAfterWrites(t *testing.T) {
 		}
 	})
 }
+
+func TestPageOfLargeChecksEndsEarly(t *testing.T) {
+	endless := func(yield func(string, int32) bool) {
+		for yield("key", maxPageTargets/2) {
+		}
+	}
+	checks, next := page(paging{size: defaultPage}, endless, func(targets int32) *musterv1.Check {
+		return &musterv1.Check{Status: &musterv1.CheckStatus{Down: targets}}
+	})
+	if len(checks) != 2 || next == "" {
+		t.Errorf("got %d checks and the token %q, want 2 and a token", len(checks), next)
+	}
+}
