@@ -271,13 +271,17 @@ func (t *Table) RemoveCheck(name spec.ObjectName, now time.Time) {
 	}
 }
 
-// renewHandle gives a target a new handle, and takes it away from its nodes.
+// renewHandle gives a target a new handle, and takes it away from its nodes. The first handle adds
+// the target to the Table.
 func (t *Table) renewHandle(target *targetState) {
+	if isNew := target.handle == 0; isNew {
+		t.targets[target.id()] = target
+		t.order.Set(target.id().SortKey(), target.id())
+	}
 	t.drop(target)
 	t.lastHandle++
 	target.handle = t.lastHandle
 	t.handles[target.handle] = target
-	t.targets[target.id()] = target
 }
 
 // remove deletes a target with its history, except for its monthly totals. The caller takes it out

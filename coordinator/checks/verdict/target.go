@@ -104,7 +104,6 @@ func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
 	target.loadEndpoint(stored)
-	t.order.Set(id.SortKey(), id)
 	return target
 }
 
