@@ -46,6 +46,7 @@ func (t *Table) publish(target *targetState) {
 	t.wake(target)
 	t.touched[target.id()] = true
 	target.check.attempts = nil
+	target.check.recoveries = nil
 	if !t.changes.Targets[target.id()] {
 		t.changes.Targets[target.id()] = false
 	}

@@ -35,8 +35,8 @@ func (t *Table) Dependencies(id TargetID) iter.Seq[Dependency] {
 			dependency := Dependency{Check: s.check.Check, Node: s.node, Down: s.down()}
 			if dependency.Down {
 				dependency.BlamesNext = s.excused > 0
-			} else {
-				dependency.Recovered = t.firstRecovery(s.targets(), target.current().Time)
+			} else if recovered := t.recoveryOf(s); !recovered.Before(target.current().Time) {
+				dependency.Recovered = recovered
 			}
 			if !yield(dependency) {
 				return
@@ -47,15 +47,27 @@ func (t *Table) Dependencies(id TargetID) iter.Seq[Dependency] {
 
 func (t *targetState) blamesDependency() bool { return t.reason == check.ReasonDependency }
 
+// recoveryOf returns firstRecovery for a scope. It visits the targets only if one of them has
+// changed since the last call.
+func (t *Table) recoveryOf(s *scope) time.Time {
+	if s.check.recoveries == nil {
+		s.check.recoveries = map[string]time.Time{}
+	}
+	if _, known := s.check.recoveries[s.node]; !known {
+		s.check.recoveries[s.node] = t.firstRecovery(s.targets())
+	}
+	return s.check.recoveries[s.node]
+}
+
 // firstRecovery returns when the first of the targets ceased to be down. It returns zero if one of
-// them has not been down since the given time.
-func (t *Table) firstRecovery(targets []*targetState, since time.Time) (first time.Time) {
+// them has never been down.
+func (t *Table) firstRecovery(targets []*targetState) (first time.Time) {
 	for _, target := range targets {
 		var recovered time.Time
 		wasDown := false
 		for _, state := range target.past.Timeline(t.calendar).Backward() {
 			wasDown = uptime.IsDown(state) || state.Reason == check.ReasonDependency
-			if wasDown || state.Time.Before(since) {
+			if wasDown {
 				break
 			}
 			recovered = state.Time

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -323,6 +324,30 @@ func TestTickWithManyDueTargetsLetsOtherCallsIn(t *testing.T) {
 	w.table.RemoveCheck(idOf("deleted", 0).Check, w.now)
 	if more := w.table.ContinueTick(w.now); more || w.table.Verdicts()["Unknown"] != tickBatch+5 {
 		t.Fatalf("after two batches: %v, more: %t", w.table.Verdicts(), more)
+	}
+}
+
+func TestDependentsShareTheSearchForARecovery(t *testing.T) {
+	w := newWorld(t, "a")
+	w.apply("uplink", 2)
+	w.apply("web", 2, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
+	recovered := func(i int) time.Time { return slices.Collect(w.table.Dependencies(idOf("web", i)))[0].Recovered }
+	w.run(time.Minute)
+	for range 2 {
+		w.fail(func(_, url string) bool { return strings.Contains(url, "uplink") })
+		w.run(2 * time.Minute)
+		repaired := w.now
+		w.failFrom()
+		w.run(2 * time.Minute)
+		if got := recovered(0); got.Before(repaired) {
+			t.Fatalf("the uplink has recovered at %v, before its repair at %v", got, repaired)
+		}
+	}
+	want := recovered(0)
+	// Another search would find nothing now.
+	w.table.checks[idOf("uplink", 0).Check].targets = nil
+	if got := recovered(1); !got.Equal(want) {
+		t.Errorf("the second dependent gets %v, want %v", got, want)
 	}
 }
 

@@ -117,6 +117,8 @@ type checkState struct {
 	queryFailures, serving int
 	// attempts caches scope.attempts by node. Each report and each change of a target clears it.
 	attempts map[string]*scopeAttempts
+	// recoveries caches Table.recoveryOf by node. Each change of a target clears it.
+	recoveries map[string]time.Time
 }
 
 // New returns an empty Table.
