@@ -102,9 +102,10 @@ type Alerter struct {
 	silences *silences
 	// unsettled is true if an alert has lost a silence since the last call of settleSilencesLocked.
 	unsettled bool
-	// affected has the next result of rules.Silences.TakeAffected. It is nil while the rules
-	// get no silences.
+	// affected has the next result of rules.Silences.TakeAffected.
 	affected map[rules.Key]bool
+	// silencesChanged is true if silences was replaced since the last call of silencesForRules.
+	silencesChanged bool
 	// counts caches the results of Silenced. It is nil after a change.
 	counts map[string]int
 }
@@ -121,7 +122,7 @@ func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 	}
 	a := &Alerter{
 		cfg: cfg, deps: deps, queues: cfg.queues(), started: deps.Clock.Read().Steady(),
-		records: map[rules.Key]*record{}, loaded: map[rules.Key][]byte{}, evaluated: time.Now(),
+		records: map[rules.Key]*record{}, loaded: map[rules.Key][]byte{}, affected: map[rules.Key]bool{}, evaluated: time.Now(),
 	}
 	a.backlog = backlog.New(backlog.Owner[rules.Key]{
 		Mutex: &a.mu, Record: a.writeLocked, Commit: a.commit, Log: deps.Log.With("records", "alerts"),

@@ -177,7 +177,7 @@ func (a *Alerter) addReceivers(r *record) {
 // markLocked schedules the write of a changed record. It deletes the record if the alert has ended
 // and all deliveries are finished.
 func (a *Alerter) markLocked(r *record) {
-	a.noteAffectedLocked(r)
+	a.affected[r.Key] = true
 	a.backlog.MarkLocked(r.Key)
 	if a.records[r.Key] == nil {
 		a.order.Set(sortKey(r.Key), r.Key)

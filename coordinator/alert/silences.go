@@ -201,6 +201,7 @@ func (a *Alerter) followSilencesLocked() {
 		return
 	}
 	a.silences = next
+	a.silencesChanged = true
 	for _, r := range a.records {
 		a.rematchLocked(r)
 	}
@@ -226,20 +227,17 @@ func (a *Alerter) followChecksLocked(view *store.View) {
 }
 
 func (a *Alerter) rematchLocked(r *record) {
+	before := r.match
 	r.match = nil
 	a.counts = nil
-	a.noteAffectedLocked(r)
-	if m := a.matchLocked(r); r.losesSilence(m) {
+	m := a.matchLocked(r)
+	if before == nil || !m.equal(before.silenced) {
+		a.affected[r.Key] = true
+	}
+	if r.losesSilence(m) {
 		a.unsettled = true
 	} else {
 		a.applyLocked(r, m)
-	}
-}
-
-// noteAffectedLocked tells the rules that the silences or the deliveries of an alert have changed.
-func (a *Alerter) noteAffectedLocked(r *record) {
-	if a.affected != nil {
-		a.affected[r.Key] = true
 	}
 }
 
@@ -265,7 +263,7 @@ func (a *Alerter) settleSilencesLocked(e *rules.Evaluation, first bool) {
 // ruleSilences implements rules.Silences for one evaluation.
 type ruleSilences struct {
 	alerter *Alerter
-	// set is nil if only an Alertmanager may have silences.
+	// set is nil if the cluster has no silence of its own.
 	set *silences
 	// begun caches the matches of the alerts that have no record yet.
 	begun map[*rules.Alert]*match
@@ -276,13 +274,12 @@ func (a *Alerter) silencesForRules() rules.Silences {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.followSilencesLocked()
-	if a.silences == nil && len(a.cfg.Alertmanagers) == 0 {
-		a.affected = nil
+	// After the end of the last silence, the rules must still learn which alerts it has affected.
+	if a.silences == nil && !a.silencesChanged && len(a.cfg.Alertmanagers) == 0 {
+		a.affected = map[rules.Key]bool{}
 		return nil
 	}
-	if a.affected == nil {
-		a.affected = map[rules.Key]bool{}
-	}
+	a.silencesChanged = false
 	return &ruleSilences{a, a.silences, map[*rules.Alert]*match{}}
 }
 

@@ -38,6 +38,10 @@ func (a acknowledgement) replaces(earlier acknowledgement) bool {
 	return a.UID != "" && a.UID != earlier.UID
 }
 
+func (s silenced) equal(other silenced) bool {
+	return s.All == other.All && s.Taken == other.Taken && slices.Equal(s.Targets, other.Targets)
+}
+
 func (s silenced) includes(target verdict.TargetID) bool {
 	return s.All || slices.Contains(s.Targets, target)
 }
@@ -105,7 +109,7 @@ func (a *Alerter) applyLocked(r *record, m *match) {
 	}
 	next := m.silenced
 	next.Targets = union(m.Targets, minus(r.Silenced.Targets, r.Alert.Targets))
-	if next.All == r.Silenced.All && next.Taken == r.Silenced.Taken && slices.Equal(next.Targets, r.Silenced.Targets) {
+	if next.equal(r.Silenced) {
 		return
 	}
 	switch {

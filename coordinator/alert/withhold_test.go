@@ -313,3 +313,47 @@ func TestASilencedOutageDoesNotEndASentWarning(t *testing.T) {
 		f.want(time.Minute, "hook", "CheckDown", "CheckWarning now Down")
 	})
 }
+
+// countedSilences counts how often the rules ask about each check.
+type countedSilences struct {
+	rules.Silences
+	asked map[string]int
+}
+
+func (s countedSilences) Withholds(key rules.Key, alert *rules.Alert, target verdict.TargetID) bool {
+	s.asked[target.Check.Name]++
+	return s.Silences.Withholds(key, alert, target)
+}
+
+func TestASilenceMakesTheRulesVisitOnlyItsOwnAlerts(t *testing.T) {
+	run(t, func(f *fixture) {
+		// With an Alertmanager, the rules would get silences from the start.
+		f.cfg.Alertmanagers = nil
+		asked := map[string]int{}
+		f.deps.Rules = append(f.deps.Rules, func(e *rules.Evaluation) {
+			if e.Silences != nil {
+				e.Silences = countedSilences{e.Silences, asked}
+			}
+		})
+		wantAsked := func(name string) {
+			f.sleep(time.Minute)
+			f.steps <- func(*rules.Evaluation) {
+				if len(asked) != 1 || asked[name] == 0 {
+					t.Errorf("after a change of the silence of %s, the rules have asked about %v", name, asked)
+				}
+				clear(asked)
+			}
+			f.sleep(2 * time.Second)
+		}
+		startShops(f).set(spec.OutcomeFailure, "apple", "berry", "cherry")
+		f.forget(fewMinutes)
+		for _, name := range []string{"apple", "berry"} {
+			f.silence("check", name, time.Hour)
+			wantAsked(name)
+		}
+		for _, name := range []string{"apple", "berry"} {
+			f.deleteSilence(name)
+			wantAsked(name)
+		}
+	})
+}

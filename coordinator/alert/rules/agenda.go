@@ -110,7 +110,6 @@ type basis struct {
 	table       *verdict.Table
 	clockOffset time.Duration
 	restored    bool
-	hasSilences bool
 }
 
 // work has the targets and the firing alerts that one evaluation visits.
@@ -123,7 +122,7 @@ type work struct {
 // takeWork brings the index up to date, and returns what is due.
 func (c *Checks) takeWork() work {
 	w := work{targets: map[verdict.TargetID]*verdict.Facts{}, alerts: map[Key]bool{}}
-	current := basis{c.Evaluation, c.table, c.ClockOffset, c.Restored, c.Silences != nil}
+	current := basis{c.Evaluation, c.table, c.ClockOffset, c.Restored}
 	if c.basis != current {
 		c.basis = current
 		c.addEverything(w)

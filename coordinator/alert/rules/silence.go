@@ -27,6 +27,7 @@ type Silences interface {
 	// The target selects one of the alert's targets, and is zero for other subjects.
 	Withholds(key Key, alert *Alert, target verdict.TargetID) bool
 	// TakeAffected returns the alerts for which Withholds may have changed since the last call.
+	// That includes the effects of the first silence, and of the end of the last one.
 	TakeAffected() map[Key]bool
 }
 
