@@ -55,8 +55,8 @@ use_oldest_build() {
 step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads, 2,000 of nodes and 1,000 of verdicts
 	# The heaps of the models are tiny, so by default the garbage collector would run almost all the time.
 	export GOGC=400
-	# The verdicts of checks get one history for every 3,000 of the fence.
-	MUSTER_MODEL_HISTORIES=3000000 go_test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
+	# The verdicts of checks get one history for every 3,000 of the fence, and the alert rules one for every 10,000.
+	MUSTER_MODEL_HISTORIES=3000000 go_test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict ./coordinator/alert/rules
 	test_properties 20000 -run AfterAnyOperations ./coordinator/uptime
 	MUSTER_NODE_HISTORIES=2000 go_test -timeout 1h -run Random ./test/partition
 	MUSTER_WORKLOAD_HISTORIES=20000 go_test -timeout 1h -run Random ./test/workloads

@@ -1,18 +1,13 @@
 package rules
 
 import (
-	"fmt"
-	"maps"
-	"math/rand/v2"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/uptime"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestAnAttemptVisitsOnlyItsOwnTargetWhileNothingChanges(t *testing.T) {
@@ -47,66 +42,6 @@ func TestAnAttemptVisitsOnlyItsOwnTargetWhileNothingChanges(t *testing.T) {
 		}
 		if len(due.targets) != 2 || len(s.Firing) != tc.alerts {
 			t.Errorf("%s: %d targets are due, and %d alerts fire", name, len(due.targets), len(s.Firing))
-		}
-	}
-}
-
-// editAtRandom adds or replaces a check with random settings. It may depend on one of the names.
-func (s *site) editAtRandom(random *rand.Rand, name string, names []string) {
-	c := &check.Check{Meta: spec.Meta{Name: name, UID: name, Labels: map[string]string{"severity": pick(random, Critical, Warning)}}}
-	c.Spec = check.Spec{
-		Targets: []string{"http://" + name + "/"}, DependsOn: pick(random, names...), NoAlert: random.IntN(8) == 0,
-		AlertAfter: new(pick(random, 0, 20*time.Second, 3*time.Minute)), Receivers: pick(random, nil, []string{"ops"}, []string{"ops", "web"}),
-	}
-	check.Default(c)
-	end := s.Now.Add(time.Minute)
-	c = pick(random, c, c, c.WithPause(end, ""), c.WithRecurringPause(end, "nightly"))
-	s.table.SetCheck(c, "", func(verdict.TargetID) *check.TargetRecord { return nil }, s.Now)
-	s.table.Reassign(s.Now)
-}
-
-func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
-
-// Package promise makes the same comparison for faults of nodes and leaders, but edits few checks.
-func TestSkippedTargetsNeedNoEvaluationWhateverIsEdited(t *testing.T) {
-	names := []string{"uplink", "shop", "blog"}
-	for seed := range uint64(2) {
-		random := rand.New(rand.NewPCG(seed, 0))
-		s := newSite(t)
-		s.set(hangs, names...)
-		remove := func(name string) { s.table.RemoveCheck(spec.ObjectName{Namespace: "default", Name: name}, s.Now) }
-		for second := range 4000 {
-			switch name, event := pick(random, names...), random.IntN(400); {
-			case event == 0:
-				remove(name)
-			case event < 6:
-				s.editAtRandom(random, name, names)
-			case event < 14:
-				s.set(pick(random, passes, passes, hangs, hangs, gets503, isSlow, errs), name)
-			case event < 80:
-				s.probe(name)
-			}
-			s.tick()
-			if len(s.Changed) > 0 {
-				continue
-			}
-			reference := s.Evaluation
-			reference.Now = s.Now.Add(-time.Second) // tick has advanced the time
-			reference.Firing = maps.Clone(s.Firing)
-			NewChecks().Evaluate(&reference, s.table)
-			for key := range reference.Changed {
-				t.Fatalf("seed %d, second %d: an evaluation of everything changes %v", seed, second, key)
-			}
-		}
-		for _, name := range names {
-			remove(name)
-		}
-		s.tick()
-		s.tick()
-		agenda := s.rules.agenda
-		kept := fmt.Sprint(agenda.deadlines.TakeDue(s.Now.AddDate(1, 0, 0)), agenda.inputs, agenda.watchers, s.rules.index)
-		if kept != "[] map[] map[] "+fmt.Sprint(newAlertIndex()) {
-			t.Errorf("seed %d: the rules keep %s without any target", seed, kept)
 		}
 	}
 }

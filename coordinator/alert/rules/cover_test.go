@@ -36,12 +36,14 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
+func noRecord(verdict.TargetID) *check.TargetRecord { return nil }
+
 // add adds a passing check. Its target is on a host of the same name, and its wait is a minute.
 func (s *site) add(name, severity string, settings check.Spec) {
 	c := &check.Check{Meta: spec.Meta{Name: name, UID: name, Labels: map[string]string{"severity": severity}}, Spec: settings}
 	c.Spec.Targets = []string{"http://" + name + "/"}
 	check.Default(c)
-	s.table.SetCheck(c, "", func(verdict.TargetID) *check.TargetRecord { return nil }, s.Now)
+	s.table.SetCheck(c, "", noRecord, s.Now)
 	s.table.Reassign(s.Now)
 	s.attempts[name] = passes
 	s.expect(time.Second, "")
@@ -154,7 +156,7 @@ func TestAReceiverThatLosesItsCoverGetsNoOtherTargetOfAGroup(t *testing.T) {
 	s.expect(3*time.Minute, "db>ops >web")
 	muted := *s.table.Check(spec.ObjectName{Namespace: "default", Name: "db"})
 	muted.Spec.NoAlert = true
-	s.table.SetCheck(&muted, "", func(verdict.TargetID) *check.TargetRecord { return nil }, s.Now)
+	s.table.SetCheck(&muted, "", noRecord, s.Now)
 	s.expect(time.Minute, "shop>ops")
 }
 
@@ -167,12 +169,30 @@ func TestAFailedRunIsCoveredLikeAnOutage(t *testing.T) {
 			Probe: check.Probe{Period: time.Hour, Push: &check.Push{}},
 		}}
 		check.Default(job)
-		s.table.SetCheck(job, "token", func(verdict.TargetID) *check.TargetRecord { return nil }, s.Now)
+		s.table.SetCheck(job, "token", noRecord, s.Now)
 		s.set(gets503, "db")
 		s.expect(2*time.Minute, "db>ops")
 		id, _ := s.table.PushTarget("token")
 		s.table.ObservePing(id, push.Ping{Time: s.Now, Failed: true}, s.Now)
 		s.expect(3*time.Minute, row.want)
+	}
+}
+
+func TestAFailedRunGetsItsAlertAlthoughTheTokenIsGone(t *testing.T) {
+	s := newSite(t)
+	job := &check.Check{Meta: spec.Meta{Name: "job"}}
+	job.Spec = check.Spec{Targets: []string{"push://job"}, Probe: check.Probe{Period: time.Hour, Push: &check.Push{}}}
+	check.Default(job)
+	s.table.SetCheck(job, "token", noRecord, s.Now)
+	id, _ := s.table.PushTarget("token")
+	s.table.ObservePing(id, push.Ping{Time: s.Now, Failed: true}, s.Now)
+	s.table.SetCheck(job, "", noRecord, s.Now)
+	s.expect(10*time.Second, "job>default")
+	s.table.SetCheck(job, "token", noRecord, s.Now)
+	s.table.ObservePing(id, push.Ping{Time: s.Now}, s.Now)
+	s.expect(10*time.Second, "")
+	if len(s.Firing) > 0 {
+		t.Errorf("%v fire after a success", s.Firing)
 	}
 }
 
