@@ -46,6 +46,21 @@ func TestAnAttemptVisitsOnlyItsOwnTargetWhileNothingChanges(t *testing.T) {
 	}
 }
 
+func TestASecondOutageSleepsThroughItsWait(t *testing.T) {
+	s := newSite(t)
+	s.add("shop", Critical, check.Spec{AlertAfter: new(10 * time.Minute)})
+	s.set(hangs, "shop")
+	s.expect(8*time.Minute, "")
+	s.set(passes, "shop")
+	s.expect(20*time.Minute, "")
+	s.set(hangs, "shop")
+	s.expect(8*time.Minute, "")
+	if due := s.rules.takeWork(); len(due.targets) > 0 {
+		t.Error("the target is due")
+	}
+	s.expect(3*time.Minute, "shop>default")
+}
+
 func TestNoAlertIsDueBeforeTheTimeThatWasLeft(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seconds := func(high int) time.Duration { return time.Duration(rapid.IntRange(1, high).Draw(t, "s")) * time.Second }

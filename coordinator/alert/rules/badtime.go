@@ -70,6 +70,10 @@ func (b badTime) untilMostlyBad(wait time.Duration) time.Duration {
 // spell counts for at most half of the limit, and it takes three spells to exceed the limit.
 func (b badTime) untilOftenBad(age time.Duration) time.Duration {
 	limit := b.window / windowParts
+	// Two long spells stay just at the limit, however long the current one lasts.
+	if hasThird := len(b.spells) > 2 && b.spells[2].End < age+b.window; !hasThird {
+		return b.window
+	}
 	var bad time.Duration
 	for _, spell := range b.spells {
 		inWindow := min(spell.Start, age+b.window) - max(spell.End, age)
