@@ -325,6 +325,7 @@ var noise = []string{
 	"apply request took too long",
 	"bootstrap failed",               // also returned as an error
 	"failed to publish local member", // repeated hundreds of times while the WAL is replayed
+	"pending configuration changes",  // a slow start postpones the first election, and Raft retries it
 	// These repeat many times a second while another member is away. The leader reports that once.
 	"prober detected unhealthy status", "dropped internal Raft message", "failed to reach the peer URL", "failed to get version",
 	"lost TCP streaming connection", "closed TCP streaming connection", "peer became inactive", "waiting for ReadIndex response",

@@ -11,12 +11,14 @@ import (
 // isNoise depends on the texts of etcd. This test fails if an upgrade changes one of them.
 func TestEtcdStillLogsTheNoise(t *testing.T) {
 	testenv.Slow(t, "reads etcd's source code")
-	dir, err := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/server/v3").Output()
+	list := exec.CommandContext(t.Context(), "go", "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/server/v3", "go.etcd.io/raft/v3")
+	dirs, err := list.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, text := range noise {
-		grep := exec.CommandContext(t.Context(), "grep", "-rqF", "--include=*.go", "--exclude=*_test.go", text, strings.TrimSpace(string(dir)))
+		grep := exec.CommandContext(t.Context(), "grep", "-rqF", "--include=*.go", "--exclude=*_test.go", text)
+		grep.Args = append(grep.Args, strings.Split(strings.TrimSpace(string(dirs)), "\n")...)
 		if err := grep.Run(); err != nil {
 			t.Errorf("%q is not in the library's source: %v", text, err)
 		}
