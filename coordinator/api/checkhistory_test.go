@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
@@ -108,4 +109,25 @@ func TestAWrongRangeOfHistoryNamesItsField(t *testing.T) {
 	wantField("filter.since")(client.ListOutages(ctx, &musterv1.ListOutagesRequest{Filter: &musterv1.CheckTargetFilter{Since: negative}}))
 	watch, _ := client.WatchChecks(ctx, &musterv1.WatchChecksRequest{Filter: &musterv1.CheckFilter{Since: durationpb.New(time.Hour)}})
 	wantField("filter.since")(watch.Recv())
+}
+
+func TestPollingTheOutagesOfOneCheckFreesOtherDeletedTargets(t *testing.T) {
+	w := serve(t)
+	s := &checkService{API: w.api}
+	list := func(name string) {
+		filter := &musterv1.CheckTargetFilter{Namespace: "default", Name: name}
+		if _, err := s.ListOutages(t.Context(), &musterv1.ListOutagesRequest{Filter: filter, ChecksOnly: true}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.putOutages("polled", time.Time{}, 2)
+	w.putOutages("deleted", time.Time{}, 2)
+	list("deleted")
+	w.put(store.Key{Family: store.Checks, Namespace: "default", Name: "deleted"}, nil)
+	list("polled")
+	w.api.orders.outages.use(func(o *outageOrder) {
+		if sources := ordered.Values(o.sources.Scan(ordered.Range{})); len(sources) != 1 {
+			t.Errorf("%d targets are kept, want only the polled one", len(sources))
+		}
+	})
 }

@@ -91,8 +91,8 @@ type outageOrder struct {
 	sources ordered.Index[*outageSource]
 
 	watch *checks.Watch
-	// stale has the targets that must be read again, when a request selects them.
-	stale ordered.Index[verdict.TargetID]
+	// unread has the targets that are read at their first change, or when a request selects them.
+	unread ordered.Index[verdict.TargetID]
 
 	workloads map[string]*troubles.Entry
 	// offset is that of the workloads' sources.
@@ -127,32 +127,34 @@ func (o *outageOrder) set(key string, source *outageSource) {
 	}
 }
 
-// markStale notes the targets that have changed. If that is unknown, it begins again with all.
-func (o *outageOrder) markStale(c *checks.Checks) {
+// takeChanged returns the targets that have changed. If that is unknown, it begins again, and all
+// targets are unread.
+func (o *outageOrder) takeChanged(c *checks.Checks) map[verdict.TargetID]time.Time {
 	if o.watch != nil {
 		if changes, err := o.watch.Take(); err == nil {
-			for id := range changes {
-				o.stale.Set(id.SortKey(), id)
-			}
-			return
+			return changes
 		}
 	}
 	o.reset()
 	o.watch = c.Watch(func(spec.ObjectName) bool { return true })
 	for key, id := range c.IDs(ordered.Range{}) {
-		o.stale.Set(key, id)
+		o.unread.Set(key, id)
 	}
+	return nil
 }
 
-// updateTargets brings the targets of a range up to date.
+// updateTargets brings the targets of a range up to date. It also reads the changed targets outside
+// the range, because deleted ones would otherwise pile up.
 func (o *outageOrder) updateTargets(c *checks.Checks, keys ordered.Range) {
-	o.markStale(c)
 	var stale []*outageSource
-	for _, id := range o.stale.Scan(keys) {
+	for id := range o.takeChanged(c) {
+		stale = append(stale, &outageSource{id: id})
+	}
+	for _, id := range o.unread.Scan(keys) {
 		stale = append(stale, &outageSource{id: id})
 	}
 	if keys.Prefix == "" {
-		o.stale = ordered.Index[verdict.TargetID]{} // quicker than deleting each
+		o.unread = ordered.Index[verdict.TargetID]{} // quicker than deleting each
 	}
 	for batch := range slices.Chunk(stale, pastsPerLock) {
 		c.Do(func(t *verdict.Table, _ time.Time) {
@@ -164,7 +166,7 @@ func (o *outageOrder) updateTargets(c *checks.Checks, keys ordered.Range) {
 	}
 	for _, source := range stale {
 		key := source.id.SortKey()
-		o.stale.Delete(key)
+		o.unread.Delete(key)
 		o.set(key, source)
 	}
 }
