@@ -190,6 +190,8 @@ type API struct {
 	allocator *servicenet.Allocator
 	// writes lets the concurrent writes of users share a commit.
 	writes *store.Batcher
+	// freed does the same for the pod CIDRs of nodes that are deleted concurrently.
+	freed freedCIDRs
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
 	// limitedSlot is a semaphore with one slot; see resource.serializeLimited.
@@ -302,8 +304,13 @@ func selectorIn(field, s string) (spec.Selector, error) {
 // commit applies the writes in one transaction and returns the new revision. It fails unless the
 // record at writes[0].Key still has the given revision.
 func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write) (int64, error) {
-	key := writes[0].Key
-	rev, err := a.writes.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: writes})
+	return a.commitTxn(ctx, store.Txn{If: []store.Cond{{Key: writes[0].Key, Revision: revision}}, Then: writes})
+}
+
+// commitTxn is like commit, with any conditions.
+func (a *API) commitTxn(ctx context.Context, txn store.Txn) (int64, error) {
+	key := txn.Then[0].Key
+	rev, err := a.writes.Commit(ctx, txn)
 	if err != nil {
 		return 0, fmt.Errorf("write %s: %w", key, err)
 	}

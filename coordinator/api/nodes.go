@@ -12,7 +12,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/ordered"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/fleet"
@@ -201,7 +200,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	}
 	node.DrainEndTime = s.drainEndOfUpdate(old, node)
 	node.LastCordon = s.cordonOfUpdate(old, node)
-	writes := []store.Write{{Key: key, Value: node}}
+	txn := store.Swap(key, revision, node)
 	switch {
 	case n.Outpost() && !maps.Equal(node.Labels, n.Meta().Labels):
 		if trust.Principal(ctx).Role != identity.RoleAdmin {
@@ -211,7 +210,9 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		// Move all labels from the node's info to the Node object. An admin can then also remove
 		// the labels that came from the join token.
 		info.Labels = nil
-		writes = append(writes, store.Write{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Value: &info})
+		infoKey := store.Key{Family: store.NodeInfo, Name: n.Name}
+		txn.If = append(txn.If, store.Cond{Key: infoKey, Revision: n.InfoRevision})
+		txn.Then = append(txn.Then, store.Write{Key: infoKey, Value: &info})
 	case n.Outpost() && old != nil:
 		// According to the cache, the request does not change the labels. But the cache may not
 		// show an admin's latest change yet. Keep the labels from the store, so that this request
@@ -227,9 +228,9 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		}
 	}
 	resp := &musterv1.UpdateNodeResponse{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED}
-	if old == nil || len(writes) > 1 || !proto.Equal(kind.Node.ToProto(old), kind.Node.ToProto(node)) {
+	if old == nil || len(txn.Then) > 1 || !proto.Equal(kind.Node.ToProto(old), kind.Node.ToProto(node)) {
 		node.Generation++
-		if _, err := s.commit(ctx, revision, writes...); err != nil {
+		if _, err := s.commitTxn(ctx, txn); err != nil {
 			return nil, err
 		}
 		resp.Result = musterv1.WriteResult_WRITE_RESULT_CONFIGURED
@@ -277,7 +278,9 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		t.Then = append(t.Then, store.Write{Key: store.Key{Family: f, Name: name}})
 	}
 	if n.Network != nil {
-		t.Then = append(t.Then, leader.ReuseLast(v, n.Network.PodCIDR))
+		if err := s.recordFreedCIDR(ctx, n.Network.PodCIDR); err != nil {
+			return nil, fmt.Errorf("free the pod CIDR of node %s: %w", name, err)
+		}
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
 	if errors.Is(err, store.ErrConflict) {

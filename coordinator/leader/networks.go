@@ -108,14 +108,15 @@ func (t *loop) recordFreedCIDRs(nodes []*fleet.Node) error {
 	if len(cidrs) == 0 {
 		return nil
 	}
-	_, err := t.commit(t.ctx, store.Txn{Then: []store.Write{ReuseLast(t.index.View, cidrs...)}})
+	_, err := t.commit(t.ctx, ReuseLast(t.index.View, cidrs))
 	return err
 }
 
-// ReuseLast returns a write that puts the pod CIDRs of deleted nodes behind all other free ones.
-// The order is only a preference, so the write needs no condition.
-func ReuseLast(v *store.View, cidrs ...netip.Prefix) store.Write {
+// ReuseLast returns a transaction that puts the pod CIDRs of deleted nodes behind all other free
+// ones. It conflicts if that order has changed since v.
+func ReuseLast(v *store.View, cidrs []netip.Prefix) store.Txn {
 	var freed podnet.Freed
 	_ = v.Lookup(freedCIDRsKey).DecodeJSON(&freed) // the write replaces a damaged record
-	return store.Write{Key: freedCIDRsKey, Value: store.EncodeJSON(freed.With(cidrs))}
+	_, revision, _ := store.Get[store.Value](v, freedCIDRsKey)
+	return store.Swap(freedCIDRsKey, revision, store.EncodeJSON(freed.With(cidrs)))
 }
