@@ -256,7 +256,6 @@ func (c *Checks) decideDue(rule *targetRule, target *verdict.Facts) (decision, [
 	// bad attempt counts.
 	case !target.Confirmed.IsZero() && !c.lasted(rule, target, 0, target.Confirmed):
 		c.table.Confirm(target.ID)
-		c.poll(target.ID)
 		return awaitsAttempt, nil
 	case !c.lasted(rule, target, rule.groupWait(target), c.Now):
 		// Another target may complete the group at any time.

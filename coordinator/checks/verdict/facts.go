@@ -135,8 +135,16 @@ func (t *targetState) confirmed() (latest time.Time) {
 
 // Confirm asks the nodes whose votes fail or have a warning to probe a target now. It ignores an
 // unknown target.
+//
+// In a large outage, reports are late, and further attempts would delay them even more. So a node
+// is asked again only after its next report. A new stream also begins with a report.
 func (t *Table) Confirm(id TargetID) {
-	if target := t.target(id); target != nil {
-		t.trigger(target, (*voteState).showsTrouble)
+	target := t.target(id)
+	if target == nil {
+		return
+	}
+	t.trigger(target, func(vote *voteState) bool { return vote.showsTrouble() && !vote.confirming })
+	for _, vote := range target.votes {
+		vote.confirming = vote.node.Ready && vote.showsTrouble()
 	}
 }

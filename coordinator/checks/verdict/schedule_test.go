@@ -404,3 +404,21 @@ func BenchmarkNodesLeaveAndReturn(b *testing.B) {
 		})
 	}
 }
+
+func TestConfirmAsksANodeAgainOnlyAfterItsNextReport(t *testing.T) {
+	w := newWorld(t, "a", "b", "c")
+	w.apply("web", 1)
+	w.failAll()
+	w.run(2 * time.Minute)
+	id := idOf("web", 0)
+	for range 2 {
+		w.vote(w.table.target(id), spec.OutcomeFailure)
+		w.table.Take()
+		for _, want := range []int{3, 0} {
+			w.table.Confirm(id)
+			if asked := w.table.Take().Triggers; len(asked) != want {
+				t.Fatalf("asked %v, want %d nodes", asked, want)
+			}
+		}
+	}
+}

@@ -15,6 +15,8 @@ type voteState struct {
 	node *nodeState
 	// ofPair means that the target is a pair of a URL and this node; see pairs.go.
 	ofPair bool
+	// confirming means that Table.Confirm has asked the node for an attempt since its last report.
+	confirming bool
 	// assigned is when the node got the target.
 	assigned time.Time
 	// reported is the vote that the node has sent, and since is when that vote began. effective is
@@ -51,6 +53,7 @@ func (v *voteState) apply(report check.VoteReport, nodes int) {
 	}
 	v.reported, v.since = report.Vote, report.Since
 	v.last = report.Attempt
+	v.confirming = false
 	if !report.Resent || len(v.recent) == 0 {
 		v.recent.add(report.Attempt, nodes)
 	}
