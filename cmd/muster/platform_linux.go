@@ -11,11 +11,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/cmd/muster/load"
 	"github.com/musterhq/muster/cmd/muster/machine"
-	"github.com/musterhq/muster/cmd/muster/page"
 	"github.com/musterhq/muster/cmd/muster/proberun"
 	"github.com/musterhq/muster/cmd/muster/server"
 	"github.com/musterhq/muster/internal/sys/dnscache"
-	"github.com/musterhq/muster/machine/tuning"
 )
 
 // prepareProcess must run before the process starts a child or dials.
@@ -34,12 +32,4 @@ func platformCommands(env cli.Env) linuxCommands {
 		probeRun:        proberun.Command(&command.Options{Env: env}),
 		snapshotRestore: machine.RestoreCommand(env),
 	}
-}
-
-// pageCommand returns "muster ui" with the timer slack of the other servers. The page wakes up for
-// several short polls in each second.
-func pageCommand(env cli.Env) *cobra.Command {
-	cmd := page.Command(env)
-	cmd.PreRun = func(*cobra.Command, []string) { tuning.RaiseTimerSlack(env.Getenv, env.Exec) }
-	return cmd
 }

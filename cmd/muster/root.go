@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli/command"
 	"github.com/musterhq/muster/cmd/muster/integrations"
 	"github.com/musterhq/muster/cmd/muster/objects"
+	"github.com/musterhq/muster/cmd/muster/page"
 	"github.com/musterhq/muster/cmd/muster/workloads"
 )
 
@@ -28,7 +29,7 @@ func rootWith(env cli.Env, linux linuxCommands) *cobra.Command {
 	root := cli.NewRoot(slices.Concat(
 		linux.setup,
 		cli.InGroup(cli.GroupServers, linux.servers...),
-		cli.InGroup(cli.GroupServers, pageCommand(env), integrations.DiscoverCommand(env), integrations.OperatorCommand(env)),
+		cli.InGroup(cli.GroupServers, page.Command(env), integrations.DiscoverCommand(env), integrations.OperatorCommand(env)),
 		objects.Commands(o),
 		workloads.PodCommands(o, linux.probeRun),
 		admin.Commands(o, linux.snapshotRestore),
