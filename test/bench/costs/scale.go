@@ -70,6 +70,13 @@ func scaleParts(n int) []scalePart {
 	withChecks := func(count int) func(*scaleCluster, context.Context) error {
 		return func(c *scaleCluster, ctx context.Context) error { return c.growTo(ctx, count, smallChecks) }
 	}
+	// The coordinator may still collect the garbage of the previous row.
+	beforeList := func(c *scaleCluster, ctx context.Context) error {
+		if err := c.growTo(ctx, 4*n, smallChecks); err != nil {
+			return err
+		}
+		return c.awaitQuiet(ctx)
+	}
 	allUp := func(c *scaleCluster, ctx context.Context) error { return c.growTo(ctx, n, largeChecks) }
 	allDown := func(c *scaleCluster, ctx context.Context) error {
 		if err := allUp(c, ctx); err != nil {
@@ -83,8 +90,8 @@ func scaleParts(n int) []scalePart {
 			{"table", inCommand, "a table of %s checks: client, ms", n, withChecks(n), (*scaleCluster).measureTable},
 			{"yaml", inCommand, "YAML of %s checks: client, MiB", n, withChecks(n), (*scaleCluster).measureYAML},
 			{"delete", inCommand, "deleting %s checks: client and coordinator, ms", n / 5, withChecks(n), (*scaleCluster).measureDelete},
-			{"checks", inCommand, "listing %s checks: coordinator, ms", 4 * n, withChecks(4 * n), listOf("checks", " Up ")},
-			{"targets", inCommand, "listing %s targets: coordinator, ms", 4 * n, withChecks(4 * n), listOf("targets", " Up ")},
+			{"checks", inCommand, "listing %s checks: coordinator, ms", 4 * n, beforeList, listOf("checks", " Up ")},
+			{"targets", inCommand, "listing %s targets: coordinator, ms", 4 * n, beforeList, listOf("targets", " Up ")},
 		}},
 		{runsAtOnce: 3, rows: []scaleRow{
 			{"page", inWindow, "one tab, %s targets: page, ms/s", n, allUp, (*scaleCluster).measureSteadyPage},

@@ -17,6 +17,9 @@ const (
 	// warmUp is the time from the start of a watcher or a tab to the window. They read all objects
 	// in that time.
 	warmUp = 5 * time.Second
+	// listings is how often a row repeats its list. One garbage collection of the coordinator can
+	// cost as much as one list, so a single list would measure chance.
+	listings = 10
 )
 
 // clientProcess is a muster command on the host of a cluster.
@@ -143,14 +146,19 @@ func (c *scaleCluster) measureDelete(ctx context.Context, n int) (float64, error
 	return millis(cost.cpu + used), err
 }
 
-// listOf returns the measurement of "muster get", whose table must have a text in each line.
+// listOf returns the measurement of "muster get", whose table must have a text in each line. The
+// cost is the mean of all listings.
 func listOf(kind, text string) func(*scaleCluster, context.Context, int) (float64, error) {
 	return func(c *scaleCluster, ctx context.Context, n int) (float64, error) {
 		used, err := c.coordinatorCPU(func() error {
-			_, err := c.expect(ctx, n, text, "get", kind)
-			return err
+			for range listings {
+				if _, err := c.expect(ctx, n, text, "get", kind); err != nil {
+					return err
+				}
+			}
+			return nil
 		})
-		return millis(used), err
+		return millis(used / listings), err
 	}
 }
 
