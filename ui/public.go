@@ -61,7 +61,6 @@ type publicCheck struct {
 	// name is the check's name as it appears in the URL of the check's badge.
 	name    string
 	targets []*musterv1.CheckTarget
-	past    chart.Past
 }
 
 // publicOutage is a period in which at least one target of a check was Down. The fields with tags

@@ -65,5 +65,5 @@ func (v *view) TargetBar(t *target) template.HTML {
 
 // barInputs returns what the bar of a row depends on, other than the row.
 func (v *view) barInputs(r hasBar) []any {
-	return []any{v.Axis, v.Stale != nil, v.Axis.EquivalentEnd(v.barEnd(), r.barPast()).UnixNano()}
+	return []any{v.Axis, v.Stale != nil, v.Axis.EquivalentEnd(v.barEnd(), r.base().past).UnixNano()}
 }

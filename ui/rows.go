@@ -107,11 +107,12 @@ func sameSettings(a, b *musterv1.Check) bool {
 // newTarget returns the row of a target. Its check and its previous row may be nil.
 func newTarget(pb *musterv1.CheckTarget, check *musterv1.Check, previous *target) *target {
 	namespace := pb.GetNamespace()
-	t := &target{CheckTarget: pb, Spec: check.GetSpec(), past: chart.PastOf(pb)}
+	t := &target{CheckTarget: pb, Spec: check.GetSpec()}
 	t.row = checkRow(namespace, pb.GetCheck(), check.GetMeta(), health.OfTarget(pb))
 	// Put the namespace in front of the title, even if the title is a custom display name. The
 	// title may already begin with the namespace, so remove that prefix first.
 	t.Title = title(namespace, strings.TrimPrefix(t.Title, namespace+"/"))
+	t.past = chart.PastOf(pb)
 	t.words = sync.OnceValue(t.findWords)
 	var placed *places.Row
 	if previous != nil {

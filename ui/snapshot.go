@@ -85,6 +85,8 @@ type row struct {
 	order string
 	// group and groupTitle are set if the row's check has the label "group".
 	group, groupTitle string
+	// past is set if the row has a bar.
+	past chart.Past
 	// problem is set if the state is a problem that the overview counts.
 	problem *problem
 	// words returns the text in which a filter searches. Most rows are never searched, so the
@@ -110,7 +112,6 @@ type (
 		*musterv1.CheckTarget
 		row
 		Spec   *musterv1.CheckSpec
-		past   chart.Past
 		placed *places.Row
 	}
 	node struct {
@@ -275,7 +276,7 @@ func summary[E, T any](s *snapshot, name string, list []E, compute func([]E) T) 
 
 func pastOf[R hasBar](list []R) (all chart.Past) {
 	for _, r := range list {
-		all.Add(r.barPast())
+		all.Add(r.base().past)
 	}
 	return all
 }

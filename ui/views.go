@@ -327,14 +327,10 @@ func (v *view) selectAxis() {
 type hasBar interface {
 	hasRow
 	barTargets() []*musterv1.CheckTarget
-	barPast() chart.Past
 }
 
 func (t *target) barTargets() []*musterv1.CheckTarget      { return []*musterv1.CheckTarget{t.CheckTarget} }
 func (c *publicCheck) barTargets() []*musterv1.CheckTarget { return c.targets }
-
-func (t *target) barPast() chart.Past      { return t.past }
-func (c *publicCheck) barPast() chart.Past { return c.past }
 
 // Bar draws the verdicts of a row on the view's axis.
 func (v *view) Bar(r hasBar) chart.Strip {
