@@ -211,9 +211,8 @@ func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
 		a.event(spec.EventWarning, "LimitsNotEnforced", "%s is not enforced: the agent on this node cannot create cgroups", what)
 	}
 	// Call r.sandboxStarts.do only after Lease.Slot, which may wait until the node's lease is
-	// renewed.
-	// Otherwise a waiting pod would count against the limit on concurrent starts, and delay other
-	// pods.
+	// renewed. Otherwise a waiting pod would count against the limit on concurrent starts, and
+	// delay other pods.
 	var sandbox container.Pod
 	err = r.sandboxStarts.do(ctx, func() error {
 		sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg)
