@@ -274,19 +274,25 @@ func (c *Checks) Targets(name spec.ObjectName) []*check.TargetStatus {
 // Status returns the status of a check; see verdict.Table.SummaryOf. It is zero if the check was
 // deleted, even if a new one has its name.
 func (c *Checks) Status(chk *check.Check) check.Status {
-	var sections []*verdict.Section
-	c.Do(func(table *verdict.Table, _ time.Time) {
+	var sum verdict.Summary
+	var remaining []*verdict.Section
+	addBatch := func(table *verdict.Table, now time.Time) {
+		n := min(len(remaining), sectionsPerLock)
+		for _, section := range remaining[:n] {
+			sum.Add(table.SummaryOf(section, now))
+		}
+		remaining = remaining[n:]
+	}
+	// Do makes system calls to read the clock. So a small check, of which a list may have
+	// thousands, calls it only once.
+	c.Do(func(table *verdict.Table, now time.Time) {
 		if current := table.Check(chk.Key()); current != nil && current.UID == chk.UID {
-			sections = table.Sections(chk.Key())
+			remaining = table.Sections(chk.Key())
+			addBatch(table, now)
 		}
 	})
-	var sum verdict.Summary
-	for batch := range slices.Chunk(sections, sectionsPerLock) {
-		c.Do(func(table *verdict.Table, now time.Time) {
-			for _, section := range batch {
-				sum.Add(table.SummaryOf(section, now))
-			}
-		})
+	for len(remaining) > 0 {
+		c.Do(addBatch)
 	}
 	return sum.Status()
 }

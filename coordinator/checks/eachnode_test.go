@@ -47,6 +47,25 @@ func TestEachOf1000NodesHasAStoredVerdict(t *testing.T) {
 	})
 }
 
+func TestStatusCountsTheTargetsOfAllBatches(t *testing.T) {
+	testenv.Slow(t, "has 1,100 targets")
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2")
+		var applied *check.Check
+		f.apply(func(c *check.Check) {
+			eachNode(c)
+			c.Spec.Targets = nil
+			for i := range 550 {
+				c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("https://shop.example/", i))
+			}
+			applied = c
+		})
+		if status := f.Status(applied); status.Up+status.Unknown != 1100 {
+			t.Errorf("got %+v, want 1,100 targets", status)
+		}
+	})
+}
+
 func TestNextLeaderKeepsTheRecordsOfPairsAndDeletesThoseOfDeletedNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")

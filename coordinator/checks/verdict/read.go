@@ -53,13 +53,13 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	if target == nil {
 		return nil
 	}
-	return t.statusOf(target, now)
+	return new(t.statusOf(target, now))
 }
 
-func (t *Table) statusOf(target *targetState, now time.Time) *check.TargetStatus {
+func (t *Table) statusOf(target *targetState, now time.Time) check.TargetStatus {
 	state := target.current()
 	recent := target.past.Recent(t.calendar, now)
-	result := &check.TargetStatus{
+	result := check.TargetStatus{
 		Check: target.check.Key(), CheckUID: target.check.UID, Target: target.url, Node: target.node,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.past.ShownSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),

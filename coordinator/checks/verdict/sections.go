@@ -56,7 +56,7 @@ func (t *Table) SummaryOf(section *Section, now time.Time) Summary {
 	}
 	var sum Summary
 	for _, target := range section.targets {
-		sum.Add(summaryOf(t.statusOf(target, now)))
+		sum.Add(summaryOf(new(t.statusOf(target, now))))
 	}
 	// Most checks have few targets. Their summaries would cost much memory, and save little time.
 	if len(section.targets) == sectionSize {

@@ -18,13 +18,15 @@ var bestToWorst = [...]check.Verdict{check.Up, check.Unknown, check.Warning, che
 type Summary struct {
 	// worst is the target that has had the highest rank for the longest time. since is the latest
 	// time at which a target got that rank.
-	worst *check.TargetStatus
+	worst example
 	since time.Time
 	// flakiest has the highest share of failures among the targets with the reason Flaky, or is
-	// nil.
-	flakiest *check.TargetStatus
-	// firstResumed is the target whose pause ends first, or one without a pause.
-	firstResumed *check.TargetStatus
+	// zero.
+	flakiest example
+	// pausedUntil and pausedBy describe the pause that ends first. They are zero if a target has no
+	// pause.
+	pausedUntil time.Time
+	pausedBy    string
 
 	verdicts            [len(bestToWorst)]int32
 	votes, passingVotes int32
@@ -37,6 +39,17 @@ type Summary struct {
 	failureRatio                   float64
 }
 
+// example has what the status of a check can say about one of its targets.
+type example struct {
+	Target, Node, Message string
+	Verdict               check.Verdict
+	Reason                check.Reason
+	Since                 time.Time
+	FailureRatio          float64
+}
+
+func (s *Summary) isEmpty() bool { return s.worst.Verdict == "" }
+
 // Summarize returns the status of a check with these targets.
 func Summarize(targets []*check.TargetStatus) check.Status {
 	var sum Summary
@@ -48,12 +61,17 @@ func Summarize(targets []*check.TargetStatus) check.Status {
 
 func summaryOf(target *check.TargetStatus) Summary {
 	s := Summary{
-		worst: target, since: target.Since, firstResumed: target, votes: int32(len(target.Votes)), failureRatio: target.FailureRatio,
+		worst: example{
+			Target: target.Target, Node: target.Node, Message: target.Message,
+			Verdict: target.Verdict, Reason: target.Reason, Since: target.Since, FailureRatio: target.FailureRatio,
+		},
+		since: target.Since, pausedUntil: target.PausedUntil, pausedBy: target.PausedBy,
+		votes: int32(len(target.Votes)), failureRatio: target.FailureRatio,
 		measuredSeconds: target.Measured.Seconds(), uptimeStart: target.UptimeStart, downtime: target.Downtime,
 	}
 	s.verdicts[slices.Index(bestToWorst[:], target.Verdict)] = 1
 	if target.Reason == check.ReasonFlaky {
-		s.flakiest = target
+		s.flakiest = s.worst
 	}
 	if target.Uptime != nil {
 		s.uptimes, s.measuredTargets = *target.Uptime, 1
@@ -76,7 +94,7 @@ func summaryOf(target *check.TargetStatus) Summary {
 
 // rankOf is higher for a worse verdict. A target that is scaled in has the lowest rank, so it
 // decides the verdict of a check only if the check has no others.
-func rankOf(target *check.TargetStatus) int {
+func rankOf(target example) int {
 	if target.Reason == check.ReasonNoNodes && target.Message == scalein.TargetMessage {
 		return -1
 	}
@@ -85,7 +103,7 @@ func rankOf(target *check.TargetStatus) int {
 
 // Add adds the summary of one or more further targets.
 func (s *Summary) Add(next Summary) {
-	if s.worst == nil {
+	if s.isEmpty() {
 		*s = next
 		return
 	}
@@ -98,12 +116,11 @@ func (s *Summary) Add(next Summary) {
 			s.worst = next.worst
 		}
 	}
-	flakier := s.flakiest != nil && next.flakiest != nil && next.flakiest.FailureRatio > s.flakiest.FailureRatio
-	if s.flakiest == nil || flakier {
+	if s.flakiest.Reason != check.ReasonFlaky || next.flakiest.FailureRatio > s.flakiest.FailureRatio {
 		s.flakiest = next.flakiest
 	}
-	if next.firstResumed.PausedUntil.Before(s.firstResumed.PausedUntil) {
-		s.firstResumed = next.firstResumed
+	if next.pausedUntil.Before(s.pausedUntil) {
+		s.pausedUntil, s.pausedBy = next.pausedUntil, next.pausedBy
 	}
 	longerDown := s.downtime != nil && next.downtime != nil && *next.downtime > *s.downtime
 	if s.downtime == nil || longerDown {
@@ -132,7 +149,7 @@ func (s *Summary) addCertificate(expiry time.Time) {
 
 // Status returns the status of a check with the targets of the Summary.
 func (s *Summary) Status() check.Status {
-	if s.worst == nil {
+	if s.isEmpty() {
 		return check.Status{}
 	}
 	// The status has the highest share of failures. A message that counts failures must agree with
@@ -147,7 +164,7 @@ func (s *Summary) Status() check.Status {
 		Votes: s.votes, PassingVotes: s.passingVotes, Duration: s.durations / time.Duration(max(1, s.passingVotes)),
 		Measured:    time.Duration(s.measuredSeconds / max(1, s.measuredTargets) * float64(time.Second)),
 		UptimeStart: s.uptimeStart, Downtime: s.downtime, FailureRatio: s.failureRatio, CertificateExpiry: s.certificateExpiry,
-		PausedUntil: s.firstResumed.PausedUntil, PausedBy: s.firstResumed.PausedBy,
+		PausedUntil: s.pausedUntil, PausedBy: s.pausedBy,
 	}
 	if s.measuredTargets > 0 {
 		status.Uptime = new(s.uptimes / s.measuredTargets)

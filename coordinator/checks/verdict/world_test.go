@@ -311,7 +311,7 @@ func (w *world) target(check string, i int) *check.TargetStatus {
 // Targets returns the current state of all targets of a check.
 func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.TargetStatus) {
 	for _, target := range t.targetsOf(name) {
-		targets = append(targets, t.statusOf(target, now))
+		targets = append(targets, new(t.statusOf(target, now)))
 	}
 	return targets
 }
