@@ -8,6 +8,9 @@ go_flags := -trimpath -buildvcs=false
 override GOFLAGS := $(strip $(go_flags) $(filter-out $(go_flags),$(GOFLAGS)))
 export GOFLAGS
 
+# Compilers are short-lived, so fewer garbage collections save time. GOGC must not reach a running muster, whose tuning it turns off.
+go_build := GOGC=400 go build
+
 buf  := go tool -modfile=internal/tools/buf/go.mod buf
 lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
 goverter := go tool -modfile=internal/tools/gen/go.mod goverter
@@ -51,19 +54,21 @@ help: ## list the targets
 .PHONY: build
 build: ## build bin/muster, with the binaries of the supervisor and the DNS server embedded (on macOS, only the API's commands)
 ifeq ($(shell GOOS=$(GOOS) go env GOOS),darwin)
-	go build -ldflags '-s -w $(stamp)' -o $(out) ./cmd/muster
+	$(go_build) -ldflags '-s -w $(stamp)' -o $(out) ./cmd/muster
 else
-	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
-	go build -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
-	go build -ldflags '-s -w $(stamp)' -tags supervisor_embedded -o $(out) ./cmd/muster
+	$(go_build) -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
+	$(go_build) -ldflags '-s -w' -o agent/supervisor/embedded/dns ./cmd/muster-dns
+	$(go_build) -ldflags '-s -w $(stamp)' -tags supervisor_embedded -o $(out) ./cmd/muster
 endif
 
 .PHONY: sample
 sample: ## build bin/sample, the toy server of the examples
-	go build -o bin/sample ./deploy/examples/sample
+	$(go_build) -o bin/sample ./deploy/examples/sample
 
 .PHONY: demo
-demo: build ## show an alert, a failing probe, and the loss of a node and of the leader on this machine
+demo: ## show an alert, a failing probe, and the loss of a node and of the leader on this machine
+	@echo 'Building muster. The first build takes a few minutes; later ones take seconds.'
+	@$(MAKE) --no-print-directory build
 	sh deploy/examples/demo.sh
 
 .PHONY: test

@@ -56,7 +56,8 @@ finish() {
 trap finish EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM HUP
-CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' go build -o "$dir/bin/sample" ./deploy/examples/sample
+# make passes on its GOFLAGS, so this build shares the cache with that of muster.
+CGO_ENABLED=0 go build -buildvcs=false -ldflags '-s -w' -o "$dir/bin/sample" ./deploy/examples/sample
 
 # await COMMAND… repeats a command until it succeeds.
 await() {

@@ -71,7 +71,7 @@ test_properties() {
 
 # test_cluster ARGUMENT... runs tests with real processes against bin/muster. Only those that mostly wait run in parallel.
 test_cluster() {
-	MUSTER_BIN=$PWD/bin/muster go_test -parallel 7 "$@" ./test/cluster
+	MUSTER_BIN=$PWD/bin/muster go_test -parallel 7 -toolexec 'env GOGC=400' "$@" ./test/cluster
 }
 
 # packages prints all packages but the cluster tests. Those with the longest tests come first, so that they start first.
