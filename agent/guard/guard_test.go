@@ -639,3 +639,23 @@ func TestGuardThatNeverStartsGivesItsError(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestSecondCloseLeavesOtherFilesOpen(t *testing.T) {
+	c := ensure(t, t.TempDir())
+	c.Close()
+	// New files get the lowest free descriptors, and so also those of the client.
+	files := make([]*os.File, 32)
+	for i := range files {
+		file, err := os.Open(os.DevNull)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files[i] = file
+	}
+	c.Close()
+	for _, file := range files {
+		if err := file.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+}

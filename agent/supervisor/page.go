@@ -94,8 +94,13 @@ func CheckPage(fd int) error {
 func (p *MappedPage) Same(q *MappedPage) bool { return p.ino == q.ino }
 
 // Close unmaps the page and closes its descriptor. The page must not be used afterwards.
+// Further calls do nothing, because the descriptor may belong to another file by then.
 func (p *MappedPage) Close() {
+	if p.mem == nil {
+		return
+	}
 	unix.Munmap(p.mem)
+	p.mem = nil
 	unix.Close(p.fd)
 }
 
