@@ -328,7 +328,9 @@ func (j *judge) requireCoveredQuiet(t target) {
 		before := s.from - judgeEvery
 		isDown := slices.ContainsFunc(down, func(outage interval) bool { return outage.contains(before, s.from) })
 		if isDown && t.isOutageAlert(s.Labels) && j.isPrompt(s.receiver, s.from) && !j.usersAct(j.troubleSince(s.receiver, s.from), s.from) {
-			isCovered := j.isOpen(s.receiver, dependency.url, t.isOutageAlert, before)
+			// The dependency may just have left a group's alert, for a less severe one of its own.
+			coversAt := func(at time.Duration) bool { return j.isOpen(s.receiver, dependency.url, t.isOutageAlert, at) }
+			isCovered := coversAt(before) && coversAt(s.from)
 			j.require(!isCovered, "2, a covered outage gives none", t.url, s.from)
 		}
 	}
