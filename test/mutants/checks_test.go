@@ -19,7 +19,7 @@ var checkMutants = []mutant{
 	// A failure after a redirect is traced, although its port is unknown.
 	{"paths", "coordinator/checks/paths/vote.go", ` && !attempt.Redirected`, ``},
 	// A node's trace is shared by the targets of all networks.
-	{"paths", "coordinator/checks/paths/tracker.go", `other.network == network && `, ``},
+	{"paths", "coordinator/checks/paths/tracker.go", `other.network == network && `, `(other.network == network || true) && `},
 	// A record is forgotten if its write fails.
 	{"verdicts", "coordinator/store/backlog/backlog.go", `range b.writes {`, `range map[K]bool{} {`},
 	// An outpost that was just deleted gets a status.
