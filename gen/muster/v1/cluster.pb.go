@@ -239,8 +239,8 @@ type GetStatusResponse struct {
 	// The mode that the pod network uses now: "vxlan" or "direct". It is empty if no node is part of
 	// the pod network.
 	PodNetwork string `protobuf:"bytes,22,opt,name=pod_network,json=podNetwork,proto3" json:"pod_network,omitempty"`
-	// Which settings of checks the leader knows. From 3 on, it knows exec.exit_codes. Version 0.1.0
-	// sends 0, and ignores that setting.
+	// The version of the settings of checks that the leader knows. It ignores newer settings, so a
+	// client must not send them. Version 0.1.0 of muster sends 0.
 	CheckVersion int32 `protobuf:"varint,23,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
 	// The time between two automatic snapshots. It is 0 if they are off. Version 0.1.0 does not set
 	// it.
