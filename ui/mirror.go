@@ -466,20 +466,19 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 	if !sameMessages(list.outages, m.outages.outages) || !slices.Equal(list.Omitted, m.outages.Omitted) {
 		m.update(func() { m.outages = list })
 	}
-	return 3*time.Second + m.forEachTarget(time.Millisecond), nil
+	return 3*time.Second + time.Duration(m.targetCount())*time.Millisecond, nil
 }
 
-// forEachTarget multiplies a duration by the number of targets.
-func (m *mirror) forEachTarget(d time.Duration) time.Duration {
+func (m *mirror) targetCount() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return time.Duration(len(m.targets)) * d
+	return len(m.targets)
 }
 
 // pollUptime refreshes the fields of targets that change without an event of the watch: the latest
 // attempts, the uptime and the daily counters.
 func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
-	interval := uptimeInterval + m.forEachTarget(3*time.Millisecond)
+	interval := uptimeInterval + time.Duration(m.targetCount())*3*time.Millisecond
 	if left := interval - time.Since(m.targetsRead); left > 0 {
 		return left, nil
 	}
