@@ -1,11 +1,13 @@
 # "make" lists the targets. Only Go and make are needed for build, test and demo; the other tools are built from source,
 # at the versions that internal/tools pins. docs/design/testing.md describes the tiers of tests.
 
-# All builds except -race use the same flags, so that they share the build cache.
+# All builds except -race and releases use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
 go_flags := -trimpath -buildvcs=false
+# The linker drops the debug information of these builds, so the compiler need not write it. For a debugger, use plain "go build".
+no_dwarf ?= -gcflags=all=-dwarf=false
 # The caller can add flags, as in "GOFLAGS=-count=1 make test".
-override GOFLAGS := $(strip $(go_flags) $(filter-out $(go_flags),$(GOFLAGS)))
+override GOFLAGS := $(strip $(go_flags) $(no_dwarf) $(filter-out $(go_flags) $(no_dwarf),$(GOFLAGS)))
 export GOFLAGS
 
 # Compilers are short-lived, so fewer garbage collections save time. GOGC must not reach a running muster, whose tuning it turns off.
@@ -114,5 +116,6 @@ proto-image: ## save the current API as the baseline against which CI looks for 
 # A release must be reproducible, so it ignores the flags in the environment.
 .PHONY: release
 release: override GOFLAGS := $(go_flags)
+release: export no_dwarf :=
 release: ## write archives, deb and rpm packages, OCI images, the Helm chart, licenses and checksums to dist/ (RELEASE_ARCH=amd64 selects)
 	MAKE='$(MAKE)' internal/tools/release/release.sh '$(DIST)' '$(VERSION)' $(RELEASE_ARCH)
