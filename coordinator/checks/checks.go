@@ -250,7 +250,7 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 	c.publishLocked()
 }
 
-// doInTurn is like doFor, for work that evaluates up to a thousand targets.
+// doInTurn is like doFor, for work that evaluates up to verdict.BatchSize targets.
 //
 // In a large outage, each stream has such work at all times. A list takes the lock hundreds of
 // times, and must not wait for all streams every time. So only one of them competes for the lock.

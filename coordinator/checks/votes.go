@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
@@ -219,33 +220,46 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)
 		}
+		c.applyReports(stream, trials, received, c.observeTrialLocked)
+		c.applyReports(stream, reports, received, c.observeVoteLocked)
+		if role == identity.RoleOutpost {
+			restUntil = time.Now().Add(messagePause + time.Duration(min(len(message.GetReports()), wire.MaxVoteReports))*reportPause)
+		}
+	}
+}
+
+// applyReports calls observe for each report, with the lock held. It drops the reports of a stream
+// that was replaced.
+func (c *Checks) applyReports(
+	stream *stream, reports []check.VoteReport, received clock.Reading, observe func(node string, report check.VoteReport, now time.Time),
+) {
+	for batch := range slices.Chunk(reports, verdict.BatchSize) {
 		c.doInTurn(stream, func(table *verdict.Table, now time.Time) {
 			if c.streams[stream.node] != stream {
 				return
 			}
 			if step := table.ClockOffset() - received.Offset; step != 0 {
-				check.MoveBy(step).Reports(reports)
-				check.MoveBy(step).Reports(trials)
+				check.MoveBy(step).Reports(batch)
 			}
-			for _, report := range trials {
-				if report.Path != nil {
-					table.ObservePath(stream.node, report.Handle, *report.Path)
-				}
-			}
-			for _, report := range reports {
-				id, assigned := table.Observe(stream.node, report, now)
-				if assigned && !report.Resent {
-					c.live.Publish(id, check.Result{Target: id.URL, Node: stream.node, Attempt: report.Attempt})
-				}
-			}
-			for _, report := range trials {
-				if trial := c.trials[report.Handle]; trial != nil && trial.Node == stream.node {
-					trial.accept(report)
-				}
+			for _, report := range batch {
+				observe(stream.node, report, now)
 			}
 		})
-		if role == identity.RoleOutpost {
-			restUntil = time.Now().Add(messagePause + time.Duration(min(len(message.GetReports()), wire.MaxVoteReports))*reportPause)
-		}
+	}
+}
+
+func (c *Checks) observeVoteLocked(node string, report check.VoteReport, now time.Time) {
+	id, assigned := c.table.Observe(node, report, now)
+	if assigned && !report.Resent {
+		c.live.Publish(id, check.Result{Target: id.URL, Node: node, Attempt: report.Attempt})
+	}
+}
+
+func (c *Checks) observeTrialLocked(node string, report check.VoteReport, _ time.Time) {
+	if report.Path != nil {
+		c.table.ObservePath(node, report.Handle, *report.Path)
+	}
+	if trial := c.trials[report.Handle]; trial != nil && trial.Node == node {
+		trial.accept(report)
 	}
 }

@@ -43,7 +43,7 @@ func TestClusterKeepsWorkingWhileAllTargetsFailAndRecover(t *testing.T) {
 	onlyInSoak(t)
 	const alertAfter, maxDelay, maxListTime = time.Minute, 30 * time.Second, 2 * time.Second
 	h := &worstHour{localGroup: newLocalGroup(t)}
-	n, err := strconv.Atoi(cmp.Or(os.Getenv("MUSTER_TARGETS"), "10000"))
+	n, err := strconv.Atoi(cmp.Or(os.Getenv("MUSTER_TARGETS"), "30000"))
 	h.noError(err)
 	inbox := newAlertCounter(t)
 	h.startFirst("--webhook", inbox.url+"/webhook", "--notify", "generic+"+inbox.url+"/chat")

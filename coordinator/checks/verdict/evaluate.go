@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// tickBatch limits the evaluations in one call of ContinueTick, to about 10 ms.
-const tickBatch = 1000
+// BatchSize limits the evaluations in one hold of the caller's lock, to about half a millisecond.
+// In a large outage, a list waits for one batch before each of its hundreds of reads.
+const BatchSize = 32
 
 // Observe applies a node's report and returns its target. It reports false and does nothing if the
 // node does not probe that target.
@@ -80,9 +81,9 @@ func (t *Table) BeginTick(now time.Time) {
 	t.ticked = now.Round(0)
 }
 
-// ContinueTick evaluates up to 1,000 due targets, and reports whether it must be called again.
+// ContinueTick evaluates up to BatchSize due targets, and reports whether it must be called again.
 func (t *Table) ContinueTick(now time.Time) (more bool) {
-	size := min(len(t.due), tickBatch)
+	size := min(len(t.due), BatchSize)
 	batch := slices.DeleteFunc(t.due[:size], t.isRemoved)
 	t.due = t.due[size:]
 	t.evaluate(now, batch...)

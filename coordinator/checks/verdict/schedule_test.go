@@ -308,7 +308,7 @@ func TestTickEvaluatesNoTargetInALastingState(t *testing.T) {
 
 func TestTickWithManyDueTargetsLetsOtherCallsIn(t *testing.T) {
 	w := newWorld(t, "a")
-	w.apply("web", tickBatch)
+	w.apply("web", BatchSize)
 	w.apply("deleted", 5)
 	w.apply("shop", 5)
 	for _, target := range w.table.handles {
@@ -318,11 +318,11 @@ func TestTickWithManyDueTargetsLetsOtherCallsIn(t *testing.T) {
 	w.table.Tick(w.now)
 	w.now = w.now.Add(Grace)
 	w.table.BeginTick(w.now)
-	if more := w.table.ContinueTick(w.now); !more || w.table.Verdicts()["Unknown"] != tickBatch {
+	if more := w.table.ContinueTick(w.now); !more || w.table.Verdicts()["Unknown"] != BatchSize {
 		t.Fatalf("after one batch: %v, more: %t", w.table.Verdicts(), more)
 	}
 	w.table.RemoveCheck(idOf("deleted", 0).Check, w.now)
-	if more := w.table.ContinueTick(w.now); more || w.table.Verdicts()["Unknown"] != tickBatch+5 {
+	if more := w.table.ContinueTick(w.now); more || w.table.Verdicts()["Unknown"] != BatchSize+5 {
 		t.Fatalf("after two batches: %v, more: %t", w.table.Verdicts(), more)
 	}
 }
