@@ -23,9 +23,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// pastsPerLock limits the targets that are read in one hold of the table's lock, to about 5 ms. In
-// a large outage, all targets change, and each hold first waits longer than that.
-const pastsPerLock = 4000
+// pastsPerLock limits the targets that are read in one hold of the table's lock, to about 2 ms.
+const pastsPerLock = 1000
 
 // outageSource is a target or a workload that has outages. It is never modified.
 type outageSource struct {
@@ -106,26 +105,27 @@ func (o *outageOrder) reset() {
 	*o = outageOrder{}
 }
 
-func (o *outageOrder) remove(key string) {
-	if source := o.sources.Get(key); source != nil {
-		o.sources.Delete(key)
-		for _, start := range source.starts() {
-			o.starts.Delete(ordered.Key(newestFirst(start), key))
-		}
-	}
-}
-
 // set replaces the source with a key. It keeps no source without outages.
 func (o *outageOrder) set(key string, source *outageSource) {
-	o.remove(key)
 	starts := source.starts()
-	if len(starts) > 0 {
-		o.sources.Set(key, source)
+	if old := o.sources.Get(key); old != nil {
+		for _, start := range old.starts() {
+			if !slices.ContainsFunc(starts, start.Equal) {
+				o.starts.Delete(ordered.Key(newestFirst(start), key))
+			}
+		}
 	}
+	if len(starts) == 0 {
+		o.sources.Delete(key)
+		return
+	}
+	o.sources.Set(key, source)
 	for _, start := range starts {
 		o.starts.Set(ordered.Key(newestFirst(start), key), outageStart{source, start.UnixNano()})
 	}
 }
+
+func (o *outageOrder) remove(key string) { o.set(key, &outageSource{}) }
 
 // takeChanged returns the targets that have changed. If that is unknown, it begins again, and all
 // targets are unread.
