@@ -196,6 +196,8 @@ type API struct {
 	snapshotSlots chan struct{}
 	// limitedSlot is a semaphore with one slot; see resource.serializeLimited.
 	limitedSlot chan struct{}
+	// checkQuota covers the limits of targets and of push checks.
+	checkQuota, silenceQuota quota
 	// versions lets all watches of a kind share the objects that they send, which saves memory.
 	versions map[*kind.Kind]*versions
 	// watchedTargets does the same for the watches of targets.

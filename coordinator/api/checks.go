@@ -27,12 +27,28 @@ const defaultCheckResults, maxCheckResults = 50, 2000
 // checks returns the standard API methods for Checks. The status of a check is computed from the
 // nodes' probe results, which are kept in memory.
 func (a *API) checks() *resource {
-	return &resource{
+	r := &resource{
 		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
 		withStatus: a.checkWithStatus(0), withStatusSince: a.checkWithStatus,
 		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true, authorize: a.authorizeCheck,
 		affected: func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
 	}
+	return r.withQuota(&a.checkQuota, a.roomForCheck)
+}
+
+// roomForCheck counts targets. A push check has one, and must also fit the limit of push checks.
+func (a *API) roomForCheck(object spec.Object) (need, left int) {
+	c := object.(*check.Check)
+	a.deps.Checks.Do(func(t *verdict.Table, _ time.Time) {
+		total, _ := t.LenWith(c)
+		need = total - t.Len()
+		left = check.MaxClusterTargets - t.Len()
+		if c.Spec.Probe.Push != nil {
+			need = 1
+			left = min(left, check.MaxPushChecks-t.PushChecks())
+		}
+	})
+	return need, left
 }
 
 // checkWithStatus returns a function for resource.withStatus. The parameter since is the length of

@@ -49,7 +49,7 @@ type resource struct {
 	// afterWrite adds data to the response after a successful Create or Update. It is also called
 	// in a dry run. For a new object, old is nil.
 	afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
-	// reserve fills in values that the cluster allocates, such as a Service's IP address. The
+	// reserve takes what the cluster allocates, such as a Service's IP address or a quota. The
 	// returned function is called with the result of the write.
 	reserve func(spec.Object) (done func(error), err error)
 	// deletion customizes how an object is deleted. It returns the writes to commit and the object

@@ -40,7 +40,7 @@ func (a *API) silenceHandlers() kind.Handlers {
 
 // silences returns the resource for the requests of one user.
 func (a *API) silences(user string) *resource {
-	return &resource{
+	r := &resource{
 		API: a, kind: kind.Silence, warn: a.silenceProblems, statusInMemory: true,
 		beforeWrite: func(_ kind.Request, old, object spec.Object, _ *kind.Response) { a.prepareSilence(user, old, object) },
 		withStatus: func(_ *store.View, object spec.Object) kind.Message {
@@ -49,6 +49,17 @@ func (a *API) silences(user string) *resource {
 			return pb
 		},
 	}
+	return r.withQuota(&a.silenceQuota, a.roomForSilence)
+}
+
+// roomForSilence counts the silences that are no acknowledgements.
+func (a *API) roomForSilence(object spec.Object) (need, left int) {
+	v := a.deps.Cache.View()
+	if v.Lookup(silenceKey(object.ObjectMeta().Name)) == nil {
+		need = 1
+	}
+	plain := v.Len(store.Silences) - countAcknowledgements(v)
+	return need, max(0, silence.MaxSilences-plain)
 }
 
 // withSilenceName asks for a generated name if the request's silence has none.
@@ -88,9 +99,7 @@ func (a *API) prepareSilence(user string, old, object spec.Object) {
 func (a *API) silenceProblems(object spec.Object) []validation.FieldError {
 	s := object.(*silence.Silence)
 	errs := silence.ValidateEnd(s, a.deps.Now())
-	v := a.deps.Cache.View()
-	plain := v.Len(store.Silences) - countAcknowledgements(v)
-	if plain >= silence.MaxSilences && v.Lookup(silenceKey(s.Name)) == nil {
+	if need, left := a.roomForSilence(s); need > left {
 		errs.Add("metadata.name", validation.Forbidden, nil, fmt.Sprintf("a cluster has at most %d silences; delete some", silence.MaxSilences))
 	}
 	return errs
