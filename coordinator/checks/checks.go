@@ -90,7 +90,7 @@ type Checks struct {
 	deps Deps
 	// woken wakes Run, transitioned wakes reportChanges, and outpostChanged wakes judgeOutposts.
 	woken, transitioned, outpostChanged chan struct{}
-	// scraping is a semaphore for compressedMetrics, and turn one for doInTurn.
+	// scraping is a semaphore for compressedMetrics, and turn one for inTurn.
 	scraping, turn chan struct{}
 	// invalid limits the rate of log lines about invalid reports.
 	invalid telemetry.LineLimiter
@@ -201,12 +201,11 @@ func (c *Checks) Run(ctx context.Context) error {
 			if tickDue {
 				table.Await(c.deps.Returning, now)
 				table.BeginTick(now)
-				tickDue = table.ContinueTick(now)
 				c.pruneArchiveLocked()
 			}
 		})
 		for tickDue {
-			c.doInTurn(nil, func(table *verdict.Table, now time.Time) { tickDue = table.ContinueTick(now) })
+			tickDue = c.continueTick()
 		}
 		select {
 		case <-ctx.Done():
@@ -250,15 +249,30 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 	c.publishLocked()
 }
 
-// doInTurn is like doFor, for work that evaluates up to verdict.BatchSize targets.
+// inTurn runs work that evaluates up to a thousand targets: one message of a stream, or a part of
+// a tick. The work must release the lock after each verdict.BatchSize targets.
 //
 // In a large outage, each stream has such work at all times. A list takes the lock hundreds of
 // times, and must not wait for all streams every time. So only one of them competes for the lock.
-// Long ticks share their queue, or they would delay the votes until these expire.
-func (c *Checks) doInTurn(stream *stream, f func(table *verdict.Table, now time.Time)) {
+// A tick takes turns too, so it never judges a node by a part of its message.
+func (c *Checks) inTurn(work func()) {
 	c.turn <- struct{}{}
 	defer func() { <-c.turn }()
-	c.doFor(stream, f)
+	work()
+}
+
+// continueTick gives a tick as many evaluations as the largest message has. With fewer, busy
+// streams would starve it. It reports whether the tick needs another turn.
+func (c *Checks) continueTick() (more bool) {
+	c.inTurn(func() {
+		for range wire.MaxVoteReports / verdict.BatchSize {
+			c.Do(func(table *verdict.Table, now time.Time) { more = table.ContinueTick(now) })
+			if !more {
+				return
+			}
+		}
+	})
+	return more
 }
 
 // Targets returns the current state of a check's targets, sorted by node and URL. It is empty if

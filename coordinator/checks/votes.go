@@ -220,8 +220,10 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)
 		}
-		c.applyReports(stream, trials, received, c.observeTrialLocked)
-		c.applyReports(stream, reports, received, c.observeVoteLocked)
+		c.inTurn(func() {
+			c.applyReports(stream, trials, received, c.observeTrialLocked)
+			c.applyReports(stream, reports, received, c.observeVoteLocked)
+		})
 		if role == identity.RoleOutpost {
 			restUntil = time.Now().Add(messagePause + time.Duration(min(len(message.GetReports()), wire.MaxVoteReports))*reportPause)
 		}
@@ -234,7 +236,7 @@ func (c *Checks) applyReports(
 	stream *stream, reports []check.VoteReport, received clock.Reading, observe func(node string, report check.VoteReport, now time.Time),
 ) {
 	for batch := range slices.Chunk(reports, verdict.BatchSize) {
-		c.doInTurn(stream, func(table *verdict.Table, now time.Time) {
+		c.doFor(stream, func(table *verdict.Table, now time.Time) {
 			if c.streams[stream.node] != stream {
 				return
 			}

@@ -100,7 +100,7 @@ func (t *Table) ContinueTick(now time.Time) (more bool) {
 }
 
 // evaluate brings the verdicts of targets up to date. It updates the counters last, so a verdict
-// does not depend on whether its dependency is earlier in the list.
+// does not depend on whether its dependency is earlier in the same batch.
 func (t *Table) evaluate(now time.Time, targets ...*targetState) {
 	for _, target := range targets {
 		t.judge(target, now)
