@@ -27,13 +27,13 @@ const defaultCheckResults, maxCheckResults = 50, 2000
 // checks returns the standard API methods for Checks. The status of a check is computed from the
 // nodes' probe results, which are kept in memory.
 func (a *API) checks() *resource {
-	r := &resource{
+	return &resource{
 		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
 		withStatus: a.checkWithStatus(0), withStatusSince: a.checkWithStatus,
 		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true, authorize: a.authorizeCheck,
 		affected: func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
+		room:     a.roomForCheck, quota: &a.checkQuota,
 	}
-	return r.withQuota(&a.checkQuota, a.roomForCheck)
 }
 
 // roomForCheck counts targets. A push check has one, and must also fit the limit of push checks.
@@ -41,14 +41,21 @@ func (a *API) roomForCheck(object spec.Object) (need, left int) {
 	c := object.(*check.Check)
 	a.deps.Checks.Do(func(t *verdict.Table, _ time.Time) {
 		total, _ := t.LenWith(c)
-		need = total - t.Len()
+		need = max(0, total-t.Len())
 		left = check.MaxClusterTargets - t.Len()
-		if c.Spec.Probe.Push != nil {
+		if becomesPush(t, c) {
 			need = 1
 			left = min(left, check.MaxPushChecks-t.PushChecks())
 		}
 	})
 	return need, left
+}
+
+// becomesPush reports whether a write adds a push check to the cluster.
+func becomesPush(t *verdict.Table, c *check.Check) bool {
+	old := t.Check(c.Key())
+	wasPush := old != nil && old.Spec.Probe.Push != nil
+	return c.Spec.Probe.Push != nil && !wasPush
 }
 
 // checkWithStatus returns a function for resource.withStatus. The parameter since is the length of
@@ -147,7 +154,6 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 		warn("spec.push", `the leading coordinator receives no pings: set "ping-listen" in each coordinator's settings, or pass --ping-listen`)
 	}
 	a.deps.Checks.Do(func(t *verdict.Table, _ time.Time) {
-		old := t.Check(c.Key())
 		if total, grows := t.LenWith(c); total > check.MaxClusterTargets && grows {
 			message := fmt.Sprintf("the cluster would have %d targets, at most %d", total, check.MaxClusterTargets)
 			if c.Spec.From.EachNode {
@@ -155,8 +161,7 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 			}
 			problems = append(problems, validation.FieldError{Path: "spec.targets", Kind: validation.Forbidden, Message: message})
 		}
-		becomesPush := push != nil && (old == nil || old.Spec.Probe.Push == nil)
-		if becomesPush && t.PushChecks() >= check.MaxPushChecks {
+		if becomesPush(t, c) && t.PushChecks() >= check.MaxPushChecks {
 			message := fmt.Sprintf("a cluster has at most %d push checks", check.MaxPushChecks)
 			problems = append(problems, validation.FieldError{Path: "spec.push", Kind: validation.Forbidden, Message: message})
 		}

@@ -1,10 +1,13 @@
 package api
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -57,4 +60,44 @@ func TestConcurrentWritesFillALimitExactly(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAWriteThatHangsAtALimitDelaysOnlyNewObjects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := serve(t)
+		u := user{w, t.Context()}
+		named := func(name any) string {
+			return fmt.Sprintf(`'meta': {'name': 's%v'}, 'spec': {%s, 'duration': '3600s'}`, name, shopMatchers)
+		}
+		dryRun := func(name any) error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			req := kind.Request{Object: u.parse(kind.Silence, named(name)), AllowMissing: true, ValidateOnly: true}
+			_, err := w.api.handlers(kind.Silence).Update(ctx, req)
+			return err
+		}
+		for i := range silence.MaxSilences - 1 {
+			u.mustApply(kind.Silence, named(i))
+		}
+		w.faults.On(func(call storetest.Call) storetest.Fault {
+			if call.Op == storetest.CommitEach {
+				return storetest.Fault{Delay: 4 * time.Second}
+			}
+			return storetest.Fault{}
+		})
+		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := (user{w, impatient}).apply(kind.Silence, named("last")); err == nil {
+			t.Fatal("the write has not hung")
+		}
+		if err := dryRun(0); err != nil {
+			t.Errorf("an edit: %v", err)
+		}
+		if err := dryRun("new"); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a new silence while the last one may still be stored: %v", err)
+		}
+		if err := u.apply(kind.Silence, named("new")); Status(err).Code() != codes.InvalidArgument {
+			t.Errorf("a new silence after the last one: %v", err)
+		}
+	})
 }

@@ -49,7 +49,11 @@ type resource struct {
 	// afterWrite adds data to the response after a successful Create or Update. It is also called
 	// in a dry run. For a new object, old is nil.
 	afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
-	// reserve takes what the cluster allocates, such as a Service's IP address or a quota. The
+	// room returns how much an object adds to a limited count, and how much is left. warn must
+	// refuse an object that does not fit. room and quota are set together.
+	room  func(spec.Object) (need, left int)
+	quota *quota
+	// reserve fills in values that the cluster allocates, such as a Service's IP address. The
 	// returned function is called with the result of the write.
 	reserve func(spec.Object) (done func(error), err error)
 	// deletion customizes how an object is deleted. It returns the writes to commit and the object
@@ -468,6 +472,13 @@ func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (
 func (r *resource) write(
 	ctx context.Context, object spec.Object, revision int64, validateOnly bool, others ...store.Write,
 ) (_ int64, err error) {
+	if r.quota != nil {
+		need, refused := r.quota.await(ctx, r, object)
+		if refused != nil {
+			return 0, refused
+		}
+		defer r.quota.release(ctx, need)
+	}
 	if r.reserve != nil {
 		done, refused := r.reserve(object)
 		if refused != nil {

@@ -40,8 +40,8 @@ func (a *API) silenceHandlers() kind.Handlers {
 
 // silences returns the resource for the requests of one user.
 func (a *API) silences(user string) *resource {
-	r := &resource{
-		API: a, kind: kind.Silence, warn: a.silenceProblems, statusInMemory: true,
+	return &resource{
+		API: a, kind: kind.Silence, warn: a.silenceProblems, statusInMemory: true, room: a.roomForSilence, quota: &a.silenceQuota,
 		beforeWrite: func(_ kind.Request, old, object spec.Object, _ *kind.Response) { a.prepareSilence(user, old, object) },
 		withStatus: func(_ *store.View, object spec.Object) kind.Message {
 			pb := wire.SilenceToProto(object.(*silence.Silence))
@@ -49,7 +49,6 @@ func (a *API) silences(user string) *resource {
 			return pb
 		},
 	}
-	return r.withQuota(&a.silenceQuota, a.roomForSilence)
 }
 
 // roomForSilence counts the silences that are no acknowledgements.
