@@ -4,7 +4,7 @@
 # All builds except -race and releases use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
 go_flags := -trimpath -buildvcs=false
-# The linker drops the debug information of these builds, so the compiler need not write it. For a debugger, use plain "go build".
+# muster and its tests are linked without debug information, so the compiler need not write it. To debug, use plain "go build".
 no_dwarf ?= -gcflags=all=-dwarf=false
 # The caller can add flags, as in "GOFLAGS=-count=1 make test".
 override GOFLAGS := $(strip $(go_flags) $(no_dwarf) $(filter-out $(go_flags) $(no_dwarf),$(GOFLAGS)))
