@@ -131,7 +131,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"get pods,nodes -w":                   "-w watches one type",
 		"get members -w":                      "cannot be watched",
 		"get events --for pods":               "want TYPE/NAME",
-		"get members -l a=b":                  "have no labels",
+		"get members -l a=b":                  "can't be selected by labels",
 		"get pod/a b":                         "want TYPE/NAME",
 		"get pod a/b":                         "a name has no slash",
 		"describe events":                     "describe does not support events",

@@ -68,7 +68,7 @@ func (o *Options) Query(k *kind.Kind) (object.Query, error) {
 		q.Namespace = o.Namespace
 	}
 	if o.Selector != "" && k.Unlabeled {
-		return q, cli.Usagef("-l: %s have no labels", k.Plural())
+		return q, cli.Usagef("-l: %s can't be selected by labels", k.Plural())
 	}
 	return q, nil
 }
