@@ -124,10 +124,10 @@ type pauseResult struct {
 
 // applyAll changes the objects in parallel, and prints the results in order.
 func (p *pause) applyAll(ctx context.Context, o *command.Options, c *object.Client, refs []object.Ref, now time.Time) error {
-	failure := cli.ReportedIf(len(refs) == 0)
-	object.InOrder(len(refs), object.MaxConcurrentWrites, func(i int) pauseResult {
+	failed := len(refs) == 0
+	complete := command.WriteAll(ctx, o.Env.Stderr, len(refs), func(i int) pauseResult {
 		return p.apply(ctx, c, refs[i], now)
-	}, func(i int, r pauseResult) bool {
+	}, func(i int, r pauseResult) {
 		if r.warning != "" {
 			c.Warnings = append(c.Warnings, r.warning)
 		}
@@ -136,16 +136,12 @@ func (p *pause) applyAll(ctx context.Context, o *command.Options, c *object.Clie
 			fmt.Fprintln(o.Env.Stdout, ref, "in namespace", ref.Namespace, r.done)
 		case r.err == nil:
 			fmt.Fprintln(o.Env.Stdout, ref, r.done)
-		case ctx.Err() != nil:
-			failure = r.err
-			return false
 		default:
 			fmt.Fprintln(o.Env.Stderr, apicall.Explain(r.err))
-			failure = cli.ErrReported
+			failed = true
 		}
-		return true
 	})
-	return failure
+	return cli.ReportedIf(failed || !complete)
 }
 
 // refusePause returns the error for a pause of an object that has alerts, but is no check.

@@ -99,10 +99,9 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 		for len(objects) > 0 && ctx.Err() == nil {
 			n := batchSize(objects)
 			apply := func(i int) outcome { return applyObject(ctx, objects[i], c, a, obsolete, watches) }
-			object.InOrder(n, object.MaxConcurrentWrites, apply, func(i int, r outcome) bool {
+			command.WriteAll(ctx, o.Env.Stderr, n, apply, func(i int, r outcome) {
 				r.dropWarningsAbout(in.Objects, objects[i].Namespace)
 				failed = printOutcome(o, &objects[i], a, r) || failed
-				return ctx.Err() == nil
 			})
 			objects = objects[n:]
 		}

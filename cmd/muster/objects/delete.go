@@ -131,6 +131,7 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 
 // deletion is the result of the request to delete an object.
 type deletion struct {
+	ref object.Ref
 	// meta is the object's metadata in the response, or nil.
 	meta *musterv1.ObjectMeta
 	// pods are the pods of a workload, if they need the grace period from the flags.
@@ -144,36 +145,37 @@ type deletion struct {
 // overlap.
 func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d deleteFlags, targets []object.Ref) error {
 	var deletions []deletion
-	object.InOrder(len(targets), object.MaxConcurrentWrites, func(i int) deletion {
+	complete := command.WriteAll(ctx, o.Env.Stderr, len(targets), func(i int) deletion {
 		return deleteOne(ctx, c, d, targets[i])
-	}, func(_ int, r deletion) bool {
+	}, func(i int, r deletion) {
 		if r.note != "" {
 			fmt.Fprintln(o.Env.Stderr, r.note)
 		}
+		r.ref = targets[i]
 		deletions = append(deletions, r)
-		return true
 	})
 	deletePodsOf(ctx, c, d.gracePeriod(), deletions)
 
 	watches := object.NewWatches(ctx, c)
 	defer watches.Close()
-	failed := false
-	for i, r := range deletions {
+	failed := !complete
+	for _, r := range deletions {
 		if r.err == nil {
 			// The coordinator refuses updates of an object that is being deleted, so its labels
 			// stay.
-			watches.Include(targets[i], r.meta.GetLabels())
+			watches.Include(r.ref, r.meta.GetLabels())
 		} else if !d.ignoreMissing || status.Code(r.err) != codes.NotFound {
-			fmt.Fprintln(o.Env.Stderr, explainFailedDeletion(ctx, c, targets[i], r.err))
+			fmt.Fprintln(o.Env.Stderr, explainFailedDeletion(ctx, c, r.ref, r.err))
 			failed = true
 		}
 	}
-	for i, t := range targets {
-		if deletions[i].err != nil {
+	for _, r := range deletions {
+		if r.err != nil {
 			continue
 		}
-		if d.wait {
-			err := watches.UntilGone(t.Kind, deletions[i].meta)
+		t := r.ref
+		if d.wait && complete {
+			err := watches.UntilGone(t.Kind, r.meta)
 			if errors.Is(err, context.DeadlineExceeded) {
 				return fmt.Errorf(`%s is still being deleted after --timeout %v: "muster describe %s %s" shows what it waits for`,
 					t, o.Timeout, t.Kind.Singular(), t.Name)

@@ -159,23 +159,22 @@ func runMeta(ctx context.Context, o *command.Options, m *metaField, f metaFlags,
 		f.many = len(targets) > 1
 		texts := make([]strings.Builder, len(targets))
 		var writeErr error
-		object.InOrder(len(targets), object.MaxConcurrentWrites, func(i int) error {
+		complete := command.WriteAll(ctx, o.Env.Stderr, len(targets), func(i int) error {
 			return editMeta(ctx, &texts[i], c, m, f, changes, targets[i])
-		}, func(i int, err error) bool {
+		}, func(i int, err error) {
 			if err != nil {
 				fmt.Fprintln(o.Env.Stderr, apicall.Explain(targets[i].WrapNotFound(err)))
 				bad = true
-				return ctx.Err() == nil
+				return
 			}
 			if _, err := io.WriteString(o.Env.Stdout, texts[i].String()); err != nil {
 				writeErr = err
 			}
-			return true
 		})
 		if writeErr != nil {
 			return writeErr
 		}
-		return cli.ReportedIf(bad)
+		return cli.ReportedIf(bad || !complete)
 	})
 }
 

@@ -1,6 +1,7 @@
 package objects
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/apicall/object"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -147,6 +149,49 @@ func TestListThatFailsOnItsThirdPagePrintsNothing(t *testing.T) {
 	for _, format := range []string{"json", "yaml", "kyaml"} {
 		if got := newShell(t, f).run("get", "pods", "-o", format); got.status != 1 || got.stdout != "" {
 			t.Errorf("%s: got %+v, want exit 1 and no output", format, got)
+		}
+	}
+}
+
+func TestAnInterruptedCommandAccountsForEachWriteInFewLines(t *testing.T) {
+	t.Parallel()
+	manifests := func(count, port int) (text string) {
+		for i := range count {
+			text += fmt.Sprintf("---\n{apiVersion: muster.dev/v1, kind: Check, metadata: {name: c%d, labels: {a: b}}, "+
+				"spec: {targets: ['tcp://example.test:%d']}}\n", i, port)
+		}
+		return text
+	}
+	const count, interruptAt = 40, 20
+	for line, stdin := range map[string]string{
+		"apply -f -": manifests(count, 2), "apply -f - --prune -l a=b": manifests(1, 1),
+		"pause --all --for 1h": "", "label checks --all x=y": "", "delete checks --all": "",
+	} {
+		f := newCluster(t)
+		s := newShell(t, f)
+		s.runWith(manifests(count, 1), "apply", "-f", "-")
+		ctx, interrupt := context.WithCancel(t.Context())
+		var writes atomic.Int32
+		intercept(f, func(request proto.Message) (proto.Message, error) {
+			switch request.(type) {
+			case *musterv1.UpdateCheckRequest, *musterv1.DeleteCheckRequest:
+				if writes.Add(1) >= interruptAt {
+					interrupt()
+				}
+			}
+			return nil, nil
+		})
+		var stdout, stderr strings.Builder
+		env := cli.Env{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Getenv: func(k string) string { return s.env[k] }}
+		exit := Main(ctx, strings.Fields(line), env)
+
+		unknown := 0
+		_, summary, _ := strings.Cut(stderr.String(), "stopped early: ")
+		_, err := fmt.Sscan(summary, &unknown)
+		failures := strings.Count(stderr.String(), "context canceled")
+		accounted := strings.Count(stdout.String(), "\n") + failures + unknown
+		if exit != 1 || err != nil || failures > 1 || accounted < int(writes.Load()) {
+			t.Errorf("%s: exit %d after %d writes:\n%s%s", line, exit, writes.Load(), &stdout, &stderr)
 		}
 	}
 }

@@ -136,22 +136,24 @@ func prune(ctx context.Context, o *command.Options, c *object.Client, in input, 
 	namesNamespace := len(in.namespaces()) > 1
 	for _, objects := range plan.Delete {
 		failed := false
-		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) error {
+		complete := command.WriteAll(ctx, o.Env.Stderr, len(objects), func(i int) error {
 			if dryRun != cli.NoDryRun {
 				return nil
 			}
 			return deleteUnchanged(ctx, c, objects[i])
-		}, func(i int, err error) bool {
+		}, func(i int, err error) {
 			title := titleOf(objects[i], namesNamespace)
 			if err != nil {
 				fmt.Fprintf(o.Env.Stderr, "%s: not pruned: %s\n", title, apicall.Explain(err))
 				failed = true
-				return true
+				return
 			}
 			warnOfLostHistory(o, title, objects[i])
 			fmt.Fprintf(o.Env.Stdout, "%s pruned%s\n", title, dryRun.Suffix())
-			return true
 		})
+		if !complete {
+			return cli.ErrReported
+		}
 		// An object that was not deleted may still need those of the later steps.
 		if failed {
 			return errors.New("--prune has stopped, because a deletion has failed")
