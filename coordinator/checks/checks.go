@@ -197,15 +197,11 @@ func (c *Checks) Run(ctx context.Context) error {
 	tickDue := false
 	for ctx.Err() == nil {
 		changed := c.deps.Cache.Changed()
-		c.Do(func(table *verdict.Table, now time.Time) {
-			if tickDue {
-				table.Await(c.deps.Returning, now)
-				table.BeginTick(now)
-				c.pruneArchiveLocked()
-			}
-		})
-		for tickDue {
-			tickDue = c.continueTick()
+		if tickDue {
+			c.tick()
+			tickDue = false
+		} else {
+			c.Do(func(*verdict.Table, time.Time) {}) // Do passes the store's changes to the table
 		}
 		select {
 		case <-ctx.Done():
@@ -261,18 +257,27 @@ func (c *Checks) inTurn(work func()) {
 	work()
 }
 
-// continueTick gives a tick as many evaluations as the largest message has. With fewer, busy
-// streams would starve it. It reports whether the tick needs another turn.
-func (c *Checks) continueTick() (more bool) {
-	c.inTurn(func() {
-		for range wire.MaxVoteReports / verdict.BatchSize {
-			c.Do(func(table *verdict.Table, now time.Time) { more = table.ContinueTick(now) })
-			if !more {
-				return
-			}
+// tick applies the passage of time. Each of its turns has as many evaluations as the largest
+// message. With fewer, busy streams would starve it.
+func (c *Checks) tick() {
+	const batchesPerTurn = wire.MaxVoteReports / verdict.BatchSize
+	begun, more := false, true
+	evaluateBatch := func(table *verdict.Table, now time.Time) {
+		if !begun {
+			begun = true
+			table.Await(c.deps.Returning, now)
+			table.BeginTick(now)
+			c.pruneArchiveLocked()
 		}
-	})
-	return more
+		more = table.ContinueTick(now)
+	}
+	for more {
+		c.inTurn(func() {
+			for i := 0; more && i < batchesPerTurn; i++ {
+				c.Do(evaluateBatch)
+			}
+		})
+	}
 }
 
 // Targets returns the current state of a check's targets, sorted by node and URL. It is empty if
